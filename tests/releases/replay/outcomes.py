@@ -55,6 +55,7 @@ def _apply(machine, entry):
         "revision": machine.revision,
         "changes (key, checksum)": [(key, crc32(record)) for key, record, _ in changes],
         "state bytes": machine.state_bytes,
+        "history bytes": history.size,
         "compacted revision": history.compacted,
         "number of leases": len(machine.leases),
     }

@@ -1,0 +1,117 @@
+"""Reads the definitions of a checkout as syntax trees, without comments, docstrings and annotations.
+
+A definition is a function, an assignment, a row of a table, or a class's head with the order of its fields. Its place
+is its file and its name, such as `state/store.py: Store.put` or `state/operations.py: EFFECTS[Code.SET]`.
+"""
+
+import ast
+import re
+from collections import defaultdict
+from functools import cache
+
+FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
+
+
+class _WithoutNotes(ast.NodeTransformer):
+    """Removes docstrings and annotations."""
+
+    def visit_Expr(self, node):
+        return None if isinstance(node.value, ast.Constant) else self.generic_visit(node)
+
+    def visit_Pass(self, node):
+        return None  # it may have replaced a docstring
+
+    def visit_arg(self, node):
+        return ast.arg(node.arg)
+
+    def visit_FunctionDef(self, node):
+        node.returns = None
+        return self.generic_visit(node)
+
+    def visit_AnnAssign(self, node):
+        return node.value and ast.copy_location(ast.Assign([node.target], self.visit(node.value)), node)
+
+
+def _assignments(statement):
+    """Yield the name and the value of each assignment in a statement. Each row of a table counts as one."""
+    match statement:
+        case ast.Assign([ast.Tuple(targets)], ast.Tuple(values)):
+            yield from zip(map(ast.unparse, targets), values, strict=True)
+        case ast.Assign([target], ast.Dict(keys, values)) if keys and all(keys):
+            for key, value in zip(keys, values, strict=True):
+                yield f"{ast.unparse(target)}[{ast.unparse(key)}]", value
+        case ast.Assign([target], value):
+            yield ast.unparse(target), value
+
+
+def _definitions(body, prefix=""):
+    for statement in body:
+        if isinstance(statement, ast.ClassDef):
+            fields = [ast.Expr(each.target) for each in statement.body if isinstance(each, ast.AnnAssign)]
+            yield from _definitions(statement.body, f"{prefix}{statement.name}.")
+            has_fields = statement.decorator_list or "NamedTuple" in map(ast.unparse, statement.bases)
+            statement.body = fields if has_fields else []
+            yield prefix + statement.name, statement
+        elif isinstance(statement, ast.Import | ast.ImportFrom) or _is_for_type_checker(statement):
+            continue
+        elif statement := _WithoutNotes().visit(statement):
+            named = [(statement.name, statement)] if isinstance(statement, FUNCTIONS) else [*_assignments(statement)]
+            yield from ((prefix + name, tree) for name, tree in named or [("(other statements)", statement)])
+
+
+def _is_for_type_checker(statement):
+    return isinstance(statement, ast.If) and ast.unparse(statement.test) == "TYPE_CHECKING" and not statement.orelse
+
+
+@cache
+def definitions_in(source):
+    """Return the code of each definition in a module, by its name. Several with one name, such as a property and its
+    setter, count as one."""
+    found = defaultdict(list)
+    for name, tree in _definitions(ast.parse(source).body):
+        found[name].append(ast.unparse(tree))
+    return {name: "\n".join(codes) for name, codes in found.items()}
+
+
+def definitions_of(sources):
+    """Return the code of each definition, by its place. `sources` has the text of each file."""
+    return {f"{file}: {name}": code for file, text in sources.items() for name, code in definitions_in(text).items()}
+
+
+@cache
+def _imports_from_protocol(source):
+    """Return a file and a name for each name that the module imports from `protocol/`. For a whole module, the name
+    is None."""
+    imports = {}
+    for node in ast.walk(ast.parse(source)):
+        if isinstance(node, ast.ImportFrom) and f"{node.module}.".startswith("raftkv.protocol."):
+            module = node.module.removeprefix("raftkv.protocol").lstrip(".")
+            for each in node.names:
+                file = f"protocol/{module or each.name}.py"
+                imports[each.asname or each.name] = file, each.name if module else None
+    return imports
+
+
+def state_machine_in(sources):
+    """Return the definitions of `state/`, and those of `protocol/` that they use, directly or through others.
+
+    A class counts with all its methods, and a table with all its rows.
+    """
+    parts = defaultdict(list)
+    for file, text in sources.items():
+        for name in definitions_in(text):
+            for outer in re.split(r"[.\[]", name)[0].strip("()").split(", "):
+                parts[file, outer].append(name)
+    pending = [(file, outer) for file, outer in parts if file.startswith("state/")]
+    found = {}
+    while pending:
+        file, outer = pending.pop()
+        imports = _imports_from_protocol(sources[file])
+        if imports.get(outer, (None, None))[1]:
+            pending.append(imports[outer])
+        for name in parts.pop((file, outer), ()):
+            code = found[f"{file}: {name}"] = definitions_in(sources[file])[name]
+            for first, attribute in set(re.findall(r"(?<![\w.])(\w+)(?:\.(\w+))?", f"{name} {code}")):
+                other, imported = imports.get(first, (file, first))
+                pending.append((other, imported or attribute))
+    return found

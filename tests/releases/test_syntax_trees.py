@@ -1,0 +1,133 @@
+"""The state machine has the code of the last release, or a reason for each difference.
+
+The replay finds a changed rule only if some test's input reaches it. This comparison needs no input.
+"""
+
+import difflib
+
+import pytest
+
+from tests.releases.definitions import definitions_of, state_machine_in
+from tests.releases.test_constants import constants_of
+from tests.support.releases import LAST_RELEASE, ROOT, program_of
+
+HARMLESS = {}
+"""The definitions that differ from the last release's, each with one line on why no replica can diverge, such as
+`"state/sorting.py: is_unsorted": "only decides when the keys are sorted"`. If you change a listed one again, check its
+reason. Empty this when `LAST_RELEASE` changes."""
+
+
+def sources_of(project):
+    package = project / "raftkv"
+    return {path.relative_to(package).as_posix(): path.read_text("utf-8") for path in package.rglob("*.py")}
+
+
+def of_state_machine(sources):
+    return {file: text for file, text in sources.items() if file.startswith(("state/", "protocol/"))}
+
+
+def name_of(place):
+    return place.partition(": ")[2]
+
+
+def differences(released, present):
+    """Return a diff for each definition of the released state machine that has changed or is gone. The arguments have
+    the text of each file. A definition may move to another file, with its name.
+
+    New code runs only if a released definition has changed to call it, or if it is a method that overrides another.
+    """
+    then = state_machine_in(of_state_machine(released))
+    edited = {file: text for file, text in present.items() if text != released.get(file)}
+    known = definitions_of({file: released.get(file, "") for file in edited})
+    now = definitions_of(of_state_machine(present) | edited)
+    added = {place: code for place, code in definitions_of(edited).items() if place not in known}
+    moved = {(name_of(place), code) for place, code in added.items()}
+    changed = [
+        place
+        for place, code in then.items()
+        if now.get(place) != code and (place in now or (name_of(place), code) not in moved)
+    ]
+    members = {place.rpartition(".")[2] for place in then if "." in name_of(place)}
+    for place in added:
+        owner, _, member = place.rpartition(".")
+        if owner in then and (member in members or member.startswith("__")):
+            changed.append(place)
+    return {place: _diff(then.get(place, ""), now.get(place, "")) for place in changed}
+
+
+def _diff(old, new):
+    lines = [*difflib.unified_diff(old.splitlines(), new.splitlines(), lineterm="", n=1)]
+    return "\n".join(f"    {line}" for line in lines[2:20])
+
+
+def test_state_machine_has_the_code_of_the_last_release(tmp_path):
+    release = program_of(LAST_RELEASE, tmp_path).parent
+    released = sources_of(release)
+    compared = state_machine_in(of_state_machine(released))
+    assert {"state/store.py: Store.put", "protocol/spared_keys.py: is_spared"} <= compared.keys()
+    changed = differences(released, sources_of(ROOT))
+    for place in constants_of(release):  # test_constants.py has their reasons
+        changed.pop(place, None)
+    unexplained = [f"{place}\n{diff}" for place, diff in changed.items() if not HARMLESS.get(place)]
+    advice = (
+        'If a result or the replicated state may change, see "Changing an effect" in docs/maintaining/extending.md. '
+        "Then, or otherwise, say in HARMLESS in this file why no replica can diverge."
+    )
+    assert not unexplained, "\n".join(["A member of the last release may diverge:", *unexplained, advice])
+    assert HARMLESS.keys() <= changed.keys(), "remove the definitions that no longer differ from HARMLESS"
+
+
+RELEASE = {
+    "state/a.py": '''
+from raftkv.protocol import b as keys
+class Store(NamedTuple):
+    first: int
+    second: int = 0
+    def fits(self, size: int) -> bool:
+        """Whether it fits."""
+        limit: int = 5  # bytes
+        return size < limit and keys.is_job(size)
+class Other:
+    def reap(self): return 1
+EFFECTS = {1: Store.fits}
+''',
+    "protocol/b.py": "from raftkv.protocol.c import ends\ndef is_job(key): return ends(key)\ndef unused(): return 1",
+    "protocol/c.py": "MARK = '/tick'\ndef ends(key): return key.endswith(MARK)",
+}
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "reported"),
+    [
+        ("Whether it fits", "Whether there is space", None),
+        ("# bytes", "# in bytes", None),
+        ("size: int) -> bool", "size)", None),
+        ("limit: int", "limit", None),
+        ("first: int", "first: float", None),
+        ("class Other:", "class Other:\n    size: int", None),
+        ("unused(): return 1", "unused(): return 2", None),
+        ("{1: Store.fits}", "{1: Store.fits, 2: new}\ndef new(): return 1", None),
+        ("size < limit", "size <= limit", "state/a.py: Store.fits"),
+        ("    def fits", "    @cache\n    def fits", "state/a.py: Store.fits"),
+        ("first: int\n    second: int = 0", "second: int = 0\n    first: int", "state/a.py: Store"),
+        ("second: int = 0", "second: int = 1", "state/a.py: Store.second"),
+        ("class Other:", "    def reap(self): return 2\nclass Other:", "state/a.py: Store.reap"),
+        ("class Other:", "    def __bool__(self): return False\nclass Other:", "state/a.py: Store.__bool__"),
+        ("def reap", "def renamed", "state/a.py: Other.reap"),
+        ("1: Store.fits", "1: Other.reap", "state/a.py: EFFECTS[1]"),
+        ("return ends(key)", "return not ends(key)", "protocol/b.py: is_job"),
+        ("endswith", "startswith", "protocol/c.py: ends"),
+        ("/tick", "/tock", "protocol/c.py: MARK"),
+    ],
+)
+def test_only_a_change_to_code_that_the_state_machine_uses_is_reported(old, new, reported):
+    present = {file: text.replace(old, new) for file, text in RELEASE.items()}
+    assert present != RELEASE
+    assert [*differences(RELEASE, present)] == ([reported] if reported else [])
+
+
+@pytest.mark.parametrize(("method", "reported"), [("endswith", []), ("startswith", ["protocol/c.py: ends"])])
+def test_moved_function_is_reported_only_if_it_has_also_changed(method, reported):
+    present = {**RELEASE, "protocol/b.py": RELEASE["protocol/b.py"].replace("protocol.c", "protocol.d")}
+    present["protocol/d.py"] = present.pop("protocol/c.py").replace("endswith", method)
+    assert [*differences(RELEASE, present)] == reported
