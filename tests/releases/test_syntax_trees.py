@@ -11,7 +11,9 @@ from tests.releases.definitions import definitions_of, state_machine_in
 from tests.releases.test_constants import constants_of
 from tests.support.releases import LAST_RELEASE, ROOT, program_of
 
-HARMLESS = {}
+HARMLESS = {
+    "state/activity.py: Activity.__init__": "adds a measured time, which only decides when a member saves a snapshot",
+}
 """The definitions that differ from the last release's, each with one line on why no replica can diverge, such as
 `"state/sorting.py: is_unsorted": "only decides when the keys are sorted"`. If you change a listed one again, check its
 reason. Empty this when `LAST_RELEASE` changes."""
@@ -70,8 +72,8 @@ def test_state_machine_has_the_code_of_the_last_release(tmp_path):
         changed.pop(place, None)
     unexplained = [f"{place}\n{diff}" for place, diff in changed.items() if not HARMLESS.get(place)]
     advice = (
-        'If a result or the replicated state may change, see "Changing an effect" in docs/maintaining/extending.md. '
-        "Then, or otherwise, say in HARMLESS in this file why no replica can diverge."
+        "Say in HARMLESS in this file why no replica can diverge. If a result or the replicated state changes, that "
+        'needs a new version first: see "Changing an effect" in docs/maintaining/extending.md.'
     )
     assert not unexplained, "\n".join(["A member of the last release may diverge:", *unexplained, advice])
     assert HARMLESS.keys() <= changed.keys(), "remove the definitions that no longer differ from HARMLESS"
