@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import time
 from collections.abc import Callable
 
 from raftkv.config.budget import peak_budget
@@ -49,11 +50,13 @@ def recover(
     machine = StateMachine(hooks)
     load_snapshot(storage, machine)
     total = storage.commit_index - machine.applied_index  # the snapshot contains the earlier entries
+    began = time.thread_time()
     for done in replay(machine, storage.replay()):
         progress(done, total)
         if not has_warned and machine.largest_bytes > budget:
             has_warned = True
             warn(_out_of_memory(memory.limit))
+    machine.activity.apply_cpu_s = time.thread_time() - began
     return machine
 
 

@@ -31,6 +31,8 @@ from raftkv.state.term_settings import TermSettings, encode_settings, encode_ver
 _ENTRY_OVERHEAD: Final = 10
 """The highest ratio of an entry's size on the wire to its payload. The shortest payload has 5 bytes, and such an entry
 takes less than 50."""
+_APPLY_CPU_S: Final = 10.0
+"""By default, a snapshot is due once a restart would need this much CPU time to replay the log."""
 _MUCH_MEMORY: Final = 4096 * MIB
 """With this much memory, a node lowers none of its limits for clients."""
 _CONNECTION_BYTES: Final = 12 << 10
@@ -153,9 +155,13 @@ def core_config(config: NodeConfig, nonce: bytes, state_limit: int = 0) -> Confi
 
 
 def snapshot_policy(config: NodeConfig) -> SnapshotPolicy:
+    usual = SnapshotPolicy()
+    # An operator who has set one of these limits has chosen how often to save.
+    has_defaults = (config.snapshot_log_bytes, config.snapshot_log_entries) == (usual.log_bytes, usual.log_entries)
     return SnapshotPolicy(
         log_bytes=config.snapshot_log_bytes,
         log_entries=config.snapshot_log_entries,
+        apply_cpu_s=_APPLY_CPU_S if has_defaults else math.inf,
         kept_log_bytes=config.kept_log_bytes,
     )
 

@@ -86,7 +86,9 @@ class SnapshotThread:
         def give_up() -> None:
             save.is_needed = False
 
+        began = time.thread_time()
         result = self._carry_out(write_snapshot(save, self._storage), give_up)
+        save.cpu_s = time.thread_time() - began
         if self._unfinished is save:
             self._unfinished = None
         self._submit(result)
