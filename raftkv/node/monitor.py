@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from raftkv.api.http.disk_reading import DiskReading
-from raftkv.api.http.exposition import Metric
+from raftkv.api.http.exposition import Metric, labels
 from raftkv.api.listener import Listener
 from raftkv.api.peer_calls import PeerCalls
 from raftkv.config import NodeConfig
@@ -20,6 +20,7 @@ from raftkv.node.disk_monitor import DiskMonitor
 from raftkv.node.fitting.fitting import Fitting
 from raftkv.node.founding import Founding
 from raftkv.node.ports import correct_port
+from raftkv.node.recent import Histograms, RecentCounts
 from raftkv.peers.registry import PeerRegistry
 from raftkv.peers.snapshot_sender import SnapshotSenders
 from raftkv.protocol.packages import OF_NODE, describe_fallbacks
@@ -62,6 +63,24 @@ class Monitor:
         self.recorder = Recorder(self.replica)
         self._space = DiskReading(lambda: measurements.of_space(self.storage))
         self._backup_time = 0.0
+        self.recent = RecentCounts(self._histograms, self._events, self.now)
+
+    def _histograms(self) -> Histograms:
+        senders = self.peers.senders_in_use.items()
+        return {
+            "etcd_disk_wal_fsync_duration_seconds": {"": self.storage.sync_times},
+            "raftkv_scheduling_delay_seconds": {"": self.checks.scheduling_delays},
+            "etcd_network_peer_round_trip_time_seconds": {labels(To=id): peer.round_trips for id, peer in senders},
+        }
+
+    def _events(self) -> dict[str, int]:
+        return {
+            # The first leader after the start is no change.
+            "etcd_server_leader_changes_seen_total": max(self.apis.metrics.leader_changes - 1, 0),
+            "raftkv_operator_transfers_total": self.replica.raft.operator_transfers,
+            "raftkv_internal_errors_total": self.listener.bugs,
+            "raftkv_damaged_files_total": self.storage.damage.count,
+        }
 
     def collect(self) -> list[Metric]:
         raft = self.replica.raft

@@ -24,6 +24,7 @@ import logging
 import math
 import os
 import random
+import time
 from collections.abc import Callable
 from functools import partial
 from typing import Final
@@ -145,6 +146,7 @@ class NodeRuntime:
             index_reached=lambda: self._checks.comparison.index_reached(),
             state_replaced=lambda: self._checks.comparison.state_replaced(),
             wall_clocks=lambda: wall_clocks(self.host),
+            cpu_time=time.thread_time,
         )
 
     def _build_host(self, mode: StartMode) -> None:
@@ -282,7 +284,7 @@ class NodeRuntime:
         self.server.start()
         self.server.directory.introduce([*self.host.membership.addresses.values(), *self._founding.mode.others])
         self._founding.start()
-        parts: list[Periodic] = [self._fitting, self.apis, self._founding, self.server]
+        parts: list[Periodic] = [self._fitting, self.apis, self._founding, self._monitor.recent, self.server]
         Ticks(
             parts, self.server.ticker, self._storage, self._disk, self._replica, self._listener, self.lock.delegate
         ).start()

@@ -47,7 +47,8 @@ class Metrics:
         """Path of a unary method -> how long some of its calls took."""
         self.health_checks = HealthChecks()
         self._leader = 0
-        self._leader_changes = 0
+        self.leader_changes = 0
+        """How many leaders this member has seen in turn, including the first."""
         self._started_at = time.time()
 
     def tick(self) -> None:
@@ -55,7 +56,7 @@ class Metrics:
         leader = self._host.status().leader_id
         if leader not in (0, self._leader):
             self._leader = leader
-            self._leader_changes += 1
+            self.leader_changes += 1
         for path, tally in self._tallies.items():
             if tally.kind == "unary":
                 times = self._call_times.get(path) or self._call_times.setdefault(path, Durations(FINE_LIMITS_S))
@@ -85,7 +86,7 @@ class Metrics:
         yield metric("etcd_server_is_learner", int(is_learner))
         own_id = labels(server_id=f"{self._host.member_id:x}")
         yield metric("etcd_server_id", {own_id: 1})
-        yield metric("etcd_server_leader_changes_seen_total", self._leader_changes)
+        yield metric("etcd_server_leader_changes_seen_total", self.leader_changes)
         yield metric("raftkv_term", status.term)
         yield metric("etcd_server_proposals_committed_total", status.commit_index)
         yield metric("etcd_server_proposals_applied_total", status.applied_index)
