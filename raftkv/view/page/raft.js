@@ -152,12 +152,13 @@
       return `Node ${event.member} ${text}`;
     },
 
-    /** A moment for the reader: the time of day, or in virtual time the seconds since the start. */
+    /** A moment for the reader: the time of day, with the date if that is long ago, or in virtual time the seconds since the start. */
     clock(time) {
       if (raft.kind === "recording") return `${time.toFixed(3)} s`;
       if (raft.kind === "playground") return `${time.toFixed(1)} s`;
       const date = new Date((epoch + time) * 1000);
-      return date.toLocaleTimeString([], { hour: "2-digit", minute: "2-digit", second: "2-digit", hourCycle: "h23" });
+      const day = Date.now() - date > 12 * 3600 * 1000 ? { month: "short", day: "numeric" } : {};
+      return date.toLocaleTimeString([], { ...day, hour: "2-digit", minute: "2-digit", second: "2-digit", hourCycle: "h23" });
     },
 
     /** Replaces the text of an element if it differs, so that a screen reader isn't told the same again. */
