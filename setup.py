@@ -28,9 +28,9 @@ GROUPS = {
         raft/invariants raft/log raft/member raft/messages raft/reads raft/replication raft/tracker/lease
         raft/tracker/backlog raft/tracker/own_delays raft/tracker/progress raft/tracker/quorum
         raft/tracker/delivery raft/tracker/disk_speed raft/tracker/quorum_first raft/tracker/timeout
-        raft/types replica/commit_times replica/inputs replica/replica replica/snapshots storage/commit_mark
-        storage/durations storage/entry_cache storage/interface storage/log_index storage/segment_format
-        storage/segmented_log storage/storage
+        raft/types replica/commit_times replica/inputs replica/intake replica/replica replica/snapshots
+        storage/commit_mark storage/durations storage/entry_cache storage/interface storage/log_index
+        storage/segment_format storage/segmented_log storage/storage
     """,
     "raftkv._state": """
         protocol/checks protocol/operations protocol/protobuf protocol/requests state/copy_on_write_dict state/effects

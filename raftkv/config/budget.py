@@ -4,7 +4,7 @@ docs/maintaining/architecture.md ("Fitting the machine") defines the terms. A bu
 `Store.state_bytes` and `History.size` count, since the resident memory of a process does not fall when data is freed.
 
 A budget covers one copy of the state. Writes are slowed down so that saving a snapshot needs no second copy
-(replica/throttle.py). A follower without memory for two copies installs a snapshot by restarting
+(replica/intake.py). A follower without memory for two copies installs a snapshot by restarting
 (peers/snapshot_receiver.py).
 
 If S is the size of a snapshot, a node whose disk has plenty of space uses these amounts:

@@ -65,14 +65,12 @@ from raftkv.peers.snapshot_sender import SnapshotSenders
 from raftkv.protocol import clock
 from raftkv.raft.stalls import WarningNote
 from raftkv.raft.types import Configuration
-from raftkv.replica.gathering import Gathering
 from raftkv.replica.inputs import (
     Input,
     LocalQuery,
     Wake,
 )
 from raftkv.replica.replica import Replica
-from raftkv.replica.throttle import Throttle
 from raftkv.rpc import timed_waits
 from raftkv.server.host import BlockingCaller
 from raftkv.server.server import Server
@@ -234,8 +232,7 @@ class NodeRuntime:
     def _build_rounds(self, hooks: DeferredHooks) -> None:
         server = self.server
         message_log = MessageLog(clock.now())
-        throttle = Throttle(self._replica.snapshots.headroom)
-        outbox = Outbox(self.host, self._snapshots, self._peer_calls, message_log, self._monitor.recorder, throttle)
+        outbox = Outbox(self.host, self._snapshots, self._peer_calls, message_log, self._monitor.recorder)
         self._replica.send = outbox.send
         self._rounds = Rounds(
             config=self._config,
@@ -251,8 +248,6 @@ class NodeRuntime:
             monitor=self._monitor,
             message_log=message_log,
             run_in_background=self._listener.run_in_background,
-            throttle=throttle,
-            gathering=Gathering(),
             nonce=self._nonce,
         )
         hooks.target = Hooks(
@@ -317,7 +312,7 @@ class NodeRuntime:
         self._receiver.close()
         self._snapshots.close()
         self.apis.drain(grace)
-        self.lock.finish(lambda: StoppedRounds(self._replica, self._rounds.throttle, self._rounds.gathering))
+        self.lock.finish(lambda: StoppedRounds(self._replica))
         self.server.ticker.stop()
         self.apis.stop()
         self.server.stop()

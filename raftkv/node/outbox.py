@@ -27,7 +27,6 @@ from raftkv.replica.inputs import (
     Unreachable,
 )
 from raftkv.replica.replica import Replica
-from raftkv.replica.throttle import Throttle
 from raftkv.storage.interface import FileSystem
 from raftkv.view.recorder import Recorder
 
@@ -43,7 +42,6 @@ class Outbox:
     peer_calls: PeerCalls
     message_log: MessageLog
     recorder: Recorder
-    throttle: Throttle
 
     def send(self, message: Message) -> None:
         if self.message_log.is_enabled:
@@ -59,7 +57,7 @@ class Outbox:
             else:  # or the leader would wait for a snapshot that is never sent
                 self.host.unreachable(message.recipient)
         elif not isinstance(message, (AppendEntries, RequestVote, TimeoutNow)):
-            self.peer_calls.deliver(self.throttle.marked(message) if self.throttle.delayed else message)
+            self.peer_calls.deliver(message)
         elif sender := peers.sender(message.recipient):
             sender.send(message)
 

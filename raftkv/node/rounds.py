@@ -1,6 +1,6 @@
 """Runs the replica's rounds: everything that a node does with the replica's lock held.
 
-    lock (replica_lock.py) -> `Rounds.run_round` -> `Replica.run_round` -> outbox.py, waiting callers, watches
+    lock (replica_lock.py) -> `Rounds.run_round` -> `Intake.admit`, `Replica.run_round` -> outbox.py, callers, watches
 
 A round calls back into the lock only to take the reads and heartbeats that must not wait for its end.
 """
@@ -31,7 +31,6 @@ from raftkv.protocol import clock
 from raftkv.raft.log import Diverged
 from raftkv.raft.member import Leader
 from raftkv.raft.messages import AppendEntries
-from raftkv.replica.gathering import Gathering
 from raftkv.replica.inputs import (
     Input,
     SnapshotRequest,
@@ -39,7 +38,6 @@ from raftkv.replica.inputs import (
     respond_not_leader,
 )
 from raftkv.replica.replica import Replica
-from raftkv.replica.throttle import Throttle
 from raftkv.rpc.channel import SentTogether
 from raftkv.server.host import RunInBackground
 from raftkv.server.server import Server
@@ -76,24 +74,17 @@ class Rounds:
     monitor: Monitor
     message_log: MessageLog
     run_in_background: RunInBackground
-    throttle: Throttle
-    gathering: Gathering
     nonce: bytes
     """As for `first_settings`."""
 
     def __post_init__(self) -> None:
+        self.deadline = self.replica.deadline
         self._sync_times = self.storage.sync_times
         self._began_at = self._ping_at = 0.0
         self._pause_at = math.inf
         """The time at which the current round next pauses for heartbeats."""
         self._repeated_limit = self.replica.machine.max_state_bytes
         """The value of `max_state_bytes` from which the payload of this member's NO-OP was last made."""
-
-    def deadline(self) -> float:
-        deadline = self.replica.deadline()
-        if self.gathering.held:
-            deadline = min(deadline, self.gathering.deadline)
-        return min(deadline, self.throttle.deadline) if self.throttle.delayed else deadline
 
     def run_round(self, inputs: list[Input], now: float) -> bool:
         self._began_at = now
@@ -111,20 +102,16 @@ class Rounds:
         if isinstance(role, Leader) and now > role.heartbeat_due + self.config.heartbeat_interval:
             self.monitor.delays.late_heartbeats += 1
 
-        leads_with_slow_disk = self.lock.is_timer_only
-        if leads_with_slow_disk or self.gathering.held:
-            inputs = self.gathering.admit(inputs, now)
-        if self.replica.snapshots.headroom.is_frozen or self.throttle.delayed:
-            inputs = self.throttle.admit(inputs, now)
-        durable_index = raft.log.durable_index
+        inputs = self.replica.intake.admit(inputs, now)
+        if self.message_log.is_enabled:
+            self.message_log.received(inputs)
         more = self._run_replica(inputs, now)
         while raft.is_sync_deferred:
             if reads := self.lock.take(is_read):
                 with SentTogether():
                     self.replica.serve_reads(reads, clock.now())
             more = self._run_replica([], clock.now())
-        if leads_with_slow_disk and raft.log.durable_index != durable_index:
-            self.gathering.synced(clock.now(), raft.disk_speed.sync_time)
+        self.replica.intake.end_round(clock.now)
 
         self.lock.is_timer_only = raft.disk_speed.is_slow and isinstance(raft.role, Leader)
         self.receiver.committed(raft.log.committed_index, self.run_in_background)
@@ -158,7 +145,7 @@ class Rounds:
         sync_s = sync_times.total_s - total_sync_s
         replica.raft.carried_out(ended, sync_s)
         if sync_s >= STALL_S:
-            replica.pause_writes(ended)
+            replica.intake.pause(ended)
         if replica.raft.backlog.size:
             replica.raft.applied_in(ended - now - sync_s)
         if ended - now - sync_s > _SLOW_APPLY and replica.machine.applied_index != applied:
@@ -169,8 +156,6 @@ class Rounds:
         return more
 
     def _accepts(self, item: Input) -> bool:
-        if self.message_log.is_enabled:
-            self.message_log.received([item])
         is_accepted = self.peers.accepts(item) and self.founding.identity.accepts(item)
         if not is_accepted and isinstance(item, AppendEntries):
             self.peer_calls.abandon(item.call)
@@ -186,10 +171,10 @@ class Rounds:
         if clock.now() < self._pause_at:
             return
         let_others_run()  # other threads read the heartbeats
-        raft = self.replica.raft
-        heartbeats: list[Any] = [*filter(self._accepts, self.lock.take(raft.is_heartbeat))]
-        for message in raft.heartbeat_during_apply(heartbeats, clock.now()):
-            self.replica.send(message)
+        heartbeats: list[Any] = [*filter(self._accepts, self.lock.take(self.replica.raft.is_heartbeat))]
+        if self.message_log.is_enabled:
+            self.message_log.received(heartbeats)
+        self.replica.heartbeat_during_apply(heartbeats, clock.now())
         self._pause_at = clock.now() + _BETWEEN_PAUSES
         if self._pause_at > self._began_at + _VERY_LONG_ROUND:
             self.server.grace_period_end = self._pause_at + _GRACE_PERIOD
@@ -198,12 +183,8 @@ class Rounds:
 class StoppedRounds:
     """Replaces `Rounds` when the node has stopped. It only refuses the inputs that still arrive."""
 
-    def __init__(self, replica: Replica, throttle: Throttle, gathering: Gathering) -> None:
+    def __init__(self, replica: Replica) -> None:
         replica.abandon("the node is stopping")
-        while throttle.delayed:
-            respond_not_leader(throttle.delayed.popleft(), 0)
-        while gathering.held:
-            respond_not_leader(gathering.held.pop(0), 0)
 
     def run_round(self, inputs: list[Input], now: float) -> bool:
         for item in inputs:

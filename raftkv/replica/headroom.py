@@ -2,7 +2,7 @@
 
 While the state is frozen for a save or a comparison, no overwritten value is freed, and no log entry is deleted. So the
 reader of the frozen state has to finish before the writes have used up the headroom. If it falls behind, it first stops
-pausing (`must_hurry`). If that does not suffice, the writes have to wait (`allowance`, and throttle.py).
+pausing (`must_hurry`). If that does not suffice, the writes have to wait (`allowance`, and intake.py).
 """
 
 from __future__ import annotations

@@ -17,11 +17,11 @@ from typing import Any, Final
 from raftkv.compiling import mypyc_attr
 from raftkv.protocol.operations import Operation
 from raftkv.protocol.versions import GROUPS_VERSION
-from raftkv.raft import catch_up, core, founders, incarnations, stalls
+from raftkv.raft import catch_up, core, incarnations, stalls
 from raftkv.raft.configuration import ChangeRefused
 from raftkv.raft.log import Diverged, InvariantBroken
 from raftkv.raft.member import ROLE_NAMES, Leader
-from raftkv.raft.messages import Message, Stall
+from raftkv.raft.messages import AppendEntries, AppendEntriesReply, Message, Stall
 from raftkv.raft.transfer import TargetBehind, TransferRefused, require_log
 from raftkv.raft.types import NO_MEMBERS, NOT_CAUGHT_UP, Config, Configuration, Entry, SnapshotMeta
 from raftkv.replica.groups import grouped
@@ -51,6 +51,7 @@ from raftkv.replica.inputs import (
     Write,
     respond_not_leader,
 )
+from raftkv.replica.intake import Intake
 from raftkv.replica.saving import Saver, SnapshotFailed, SnapshotSaved
 from raftkv.replica.snapshots import SnapshotPolicy, Snapshots
 from raftkv.replica.timekeeper import ReadAfterExpiry, Timekeeper, WallClocks
@@ -154,9 +155,10 @@ class Replica:
         )
         self.raft.recover(identity.removed_by, identity.caught_up_at)
         self._is_catching_up = self.raft.caught_up_at == NOT_CAUGHT_UP
-        self.deadline = self.raft.deadline
-        """A function that returns when to call `run_round` next, if there is no input before."""
         self._snapshots = Snapshots(policy, storage, machine, self.raft, saver, note)
+        self.intake = Intake(self.raft, machine, self._snapshots.headroom)
+        self.deadline = self.intake.deadline
+        """A function that returns when to call `run_round` next, if there is no input before."""
         self._timekeeper = Timekeeper(self.raft, machine, wall_clocks)
         self._storage = storage
         self._damage = storage.damage
@@ -166,10 +168,6 @@ class Replica:
         self._writers: dict[int, tuple[int, ReplicaCaller]] = {}
         """Log index -> (term, caller). All have the same term, because a leader that steps down responds to all of
         them."""
-        self._held: list[Write | FollowerWaits] = []
-        """Writes that wait for a new cluster's founders to get their votes (raft/founders.py), or for a pause."""
-        self._paused_until = 0.0
-        """See `pause_writes`; 0: there is no pause."""
         self._readers: dict[int, Query] = {}
         """Token -> query. The algorithm returns the token when the query may be served."""
         self._local_readers: list[tuple[int, int, LocalQuery]] = []
@@ -223,7 +221,7 @@ class Replica:
     # ---- inputs ------------------------------------------------------------------------------------------------------
 
     def run_round(self, inputs: Iterable[Input], now: float) -> bool:
-        """Process all inputs and carry out one Ready, with one write to the disk for all of them.
+        """Process the inputs that `intake` has admitted, and carry out one Ready, with one write to the disk for all.
 
         Returns whether another round has to follow at once. If `raft.is_sync_deferred`, that round gets no inputs. If
         this raises StorageError or InvariantBroken, the member has to stop without sending anything more.
@@ -238,11 +236,8 @@ class Replica:
         else:
             self.raft.tick(now)
         self._timekeeper.keep_time(now)
-        if self._paused_until and self._may_end_pause(now):
-            self._paused_until = 0.0
-        if self._held and not (self._paused_until or self._awaits_founders()):
-            held, self._held = self._held, []
-            self.step(held, now)
+        if self.intake.blocked or self.intake.paused_until:
+            self.step(self.intake.unblock(now), now)
         ready = self.raft.ready()
         is_more = False
         if ready is not None:
@@ -273,26 +268,16 @@ class Replica:
             except core.NotLeaderError as error:
                 respond_not_leader(item, error.leader_id)
 
-    def pause_writes(self, now: float) -> None:
-        """Let a leader hold new writes until its next heartbeat. Call this after a sync that has taken seconds.
-
-        Its requests to equally slow followers have timed out meanwhile, so it needs a round trip before it can commit,
-        or send them new entries. If it blocked in the next sync first, they would be idle, and start an election.
-        The writes keep their order. Other inputs overtake them, as if the writes had arrived later.
-        """
-        self._paused_until = now + self.raft.config.heartbeat_interval
-
-    def _may_end_pause(self, now: float) -> bool:
-        syncs_anyway = self.raft.log.last_index > self.raft.log.durable_index
-        is_over = now >= self._paused_until or not isinstance(self.raft.role, Leader)
-        return (is_over or syncs_anyway) and not self.raft.is_sync_deferred
-
     def serve_reads(self, queries: Iterable[Input], now: float) -> None:
         """Process inputs for which `is_read` is true, and serve those that need no further round. Call this while
         `raft.is_sync_deferred`, so that the reads that have arrived during the last round do not wait for the sync."""
         self.step(queries, now)
         for token in self.raft.release_reads():
             self._serve(self._readers.pop(token))
+
+    def heartbeat_during_apply(self, heartbeats: list[AppendEntries], now: float) -> None:
+        """Process inputs for which `Raft.is_heartbeat` is true, and send heartbeats, in a pause of a long round."""
+        self._send_all(self.raft.heartbeat_during_apply(heartbeats, now))
 
     def _process_housekeeping(self, item: Housekeeping, now: float) -> None:
         # Leave the work to the end of the round: another input of this round may have begun to replace the log.
@@ -321,8 +306,7 @@ class Replica:
         if not write.caller.is_waiting():
             write.caller.respond(NotLeader(self.raft.leader_id))
             return
-        if self._held or self._paused_until or self._awaits_founders():
-            self._held.append(write)
+        if self.intake.blocks(write):
             return
         self._timekeeper.keep_time(now)
         position = self.raft.propose(write.proposal, now)
@@ -332,16 +316,12 @@ class Replica:
         """Whether writes may be joined into groups now. They may not while writes are held or new ones would be, since
         their callers may give up meanwhile."""
         machine = self.machine
-        is_holding = self._held or self._paused_until
+        is_holding = self.intake.blocked or self.intake.paused_until
         return machine.cluster_version >= GROUPS_VERSION and machine.revision > 0 and not is_holding
-
-    def _awaits_founders(self) -> bool:
-        return not self.machine.revision and founders.are_awaited(self.raft)
 
     def _process_follower_waits(self, item: FollowerWaits, now: float) -> None:
         self.raft.follower_waits(item.peer, now)
-        if self._held:  # the follower may be waiting for one of the held writes
-            self._held.append(item)
+        self.intake.blocks(item)  # if so, it is processed again after the blocked writes
 
     def _process_change(self, item: ConfigurationChange, now: float) -> None:
         try:
@@ -381,12 +361,12 @@ class Replica:
         """Carry out the steps of `Ready`, in their order."""
         for note in ready.notes:
             self._note(note)
-        for message in ready.urgent:
-            self.send(message)
+        if ready.urgent:
+            self._send_all(ready.urgent)
         self._persist(ready)
         self.raft.advance(ready)
-        for reply in ready.messages:
-            self.send(reply)
+        if ready.messages:
+            self._send_all(ready.messages)
         if ready.committed:
             self._storage.mark_committed(ready.committed[-1].index)
             began = self.cpu_time()
@@ -403,6 +383,12 @@ class Replica:
             self._abandon_writers("leadership was lost before the write was committed")
         if self._transfer is not None:
             self._respond_to_transfer(self._transfer)
+
+    def _send_all(self, messages: Sequence[Message]) -> None:
+        for message in messages:
+            if self.intake.throttled and isinstance(message, AppendEntriesReply):
+                message = replace(message, is_busy=True)  # or the leader takes its entries for lost (raft/stalls.py)
+            self.send(message)
 
     def _serve(self, query: Query) -> None:
         machine = self.machine
@@ -501,9 +487,7 @@ class Replica:
     def abandon(self, reason: str) -> None:
         """Respond to all callers that still wait. Call this once the member has stopped."""
         self._abandon_writers(reason)
-        held, self._held = self._held, []
-        for item in held:
-            respond_not_leader(item, 0)
+        self.intake.abandon()
         self._snapshots.refuse_requests(reason)
         readers, self._readers = self._readers, {}
         for query in readers.values():

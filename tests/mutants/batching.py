@@ -13,9 +13,8 @@ def _of_prefetch(name: str, module: str, place: str, old: str, new: str, test: s
     )
 
 
-def _of_gathering(name: str, old: str, new: str) -> Mutant:
-    place = "replica/gathering.py", "Gathering.admit"
-    return one_change(f"batching: {name}", *place, old, new, "tests/replica/test_gathering.py")
+def _of_gathering(name: str, module: str, place: str, old: str, new: str) -> Mutant:
+    return one_change(f"batching: {name}", module, place, old, new, "tests/replica/test_gathering.py")
 
 
 BATCHING = [
@@ -39,6 +38,11 @@ BATCHING = [
         *(_LOOP, "WorkLoop._take", "self._batch.was_cut_short()", "False"),
         "test_later_jobs_do_not_overtake_those_that_a_slow_batch_returns",
     ),
-    _of_gathering("a renewal is held", "is_urgent = True", "pass"),
-    _of_gathering("a follower's wait overtakes its held write", "isinstance(item, FollowerWaits)", "False"),
+    _of_gathering("a renewal is held", "replica/gathering.py", "Gathering.arrived", "self._is_urgent = True", "pass"),
+    _of_gathering(
+        "a follower's wait overtakes its held write",
+        *("replica/intake.py", "Intake._gather"),
+        "isinstance(item, FollowerWaits)",
+        "False",
+    ),
 ]

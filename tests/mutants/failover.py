@@ -13,7 +13,7 @@ _MODULES = {
     "TimeoutBackoff": "client/discovery/race.py",
     "watch_address": "client/discovery/routes.py",
     "DiskMonitor": "node/disk_monitor.py",
-    "Replica": "replica/replica.py",
+    "Intake": "replica/intake.py",
     "_leads": "client/discovery/search.py",
     "race_streams": "client/watches/stream.py",
     "RemoteWatchHub": "client/watches/hub.py",
@@ -50,8 +50,8 @@ FAILOVER = [
     ),
     _mutant("a deposed leader's ping is ignored", "Supervisor.receive", "reply.status.disk.is_deposed", "False"),
     _mutant("a deposed leader wins a race", "_leads", " and not reply.disk.is_deposed", ""),
-    _mutant("a sync follows a stall at once", "Replica._process_write", " or self._paused_until", "", _PAUSE),
-    _mutant("a leader's own entries starve held writes", "Replica._may_end_pause", " or syncs_anyway", "", _PAUSE),
+    _mutant("a sync follows a stall at once", "Intake.blocks", "self.paused_until or ", "", _PAUSE),
+    _mutant("a leader's own entries starve held writes", "Intake._may_end_pause", " or syncs_anyway", "", _PAUSE),
     Mutant(
         "failover: any success at a balancer's address vouches for a connection",
         (

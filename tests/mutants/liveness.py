@@ -6,7 +6,7 @@ _FOUNDERS = "raft/founders.py"
 _TESTS = "tests/raft/test_founders.py"
 _SIMULATOR = "tests/simulation/test_liveness.py"
 
-_NO_WAIT = Patch("replica/replica.py", "Replica._awaits_founders", "founders.are_awaited(self.raft)", "False")
+_NO_WAIT = Patch("replica/intake.py", "Intake._awaits_founders", "founders.are_awaited(self._raft)", "False")
 _ONLY_ELECTORS = Patch(_FOUNDERS, "append_first_entry", "**member.supporters, ", "")
 _LATE_BINDING = Patch("raft/replication.py", "_comes_from_known_incarnation", "has_had_vote and ", "")
 

@@ -146,18 +146,20 @@ def test_pipelined_writes_keep_their_order_and_a_read_sees_those_that_have_retur
 def held_write(members, client, monkeypatch):
     """The future of a write that the leader holds until `client` writes again."""
     leader = members.leader()
-    synced = leader._rounds.gathering.synced
+    synced = leader._replica.intake.gathering.synced
     monkeypatch.setattr(gathering, "_LONGEST_WAIT_S", 600.0)
-    monkeypatch.setattr(leader._rounds.gathering, "synced", lambda now, _: synced(now, 600.0))
+    monkeypatch.setattr(
+        leader._replica.intake.gathering, "synced", lambda now, _, is_waiting: synced(now, 600.0, is_waiting)
+    )
     with Client(members.addresses[1], timeout=60) as other:
         other.get("k")
         client.set("k", "old")
         write = other.set_async("k", "held")
-        wait_until(lambda: leader._rounds.gathering.held, "the write is held")
+        wait_until(lambda: leader._replica.intake.gathered, "the write is held")
         yield write
         write.cancel()
         monkeypatch.setattr(gathering, "_LONGEST_WAIT_S", 0.0)
-        leader._rounds.gathering.deadline = 0.0
+        leader._replica.intake.gathering.deadline = 0.0
 
 
 def test_held_write_delays_no_read_and_precedes_the_awaited_one(client, held_write):
@@ -169,9 +171,9 @@ def test_held_write_delays_no_read_and_precedes_the_awaited_one(client, held_wri
 
 def test_held_write_gets_a_response_when_the_leader_stops(members, held_write):
     leader = members.leader()
-    [held] = leader._rounds.gathering.held
+    [held] = leader._replica.intake.gathered
     outcomes = []
-    leader._rounds.gathering.held[:] = [
+    leader._replica.intake.gathered[:] = [
         replace(held, caller=SimpleNamespace(is_waiting=lambda: True, respond=outcomes.append))
     ]
     leader.stop()

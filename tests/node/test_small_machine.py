@@ -148,7 +148,7 @@ def test_follower_that_delays_entries_tells_the_leader_that_they_are_not_lost(st
     with monkeypatch.context() as short_of_room, Client(steady.addresses[1]) as client:
         short_of_room.setattr(follower._replica.snapshots.headroom, "allowance", lambda: 0)
         short_of_room.setattr(follower._replica.snapshots.headroom, "is_frozen", True)
-        short_of_room.setattr(follower._rounds.throttle, "_overdraft_at", math.inf)
+        short_of_room.setattr(follower._replica.intake, "_overdraft_at", math.inf)
         client.set("key", "value")
         wait_until(lambda: replies and replies[-1].is_busy, "the follower says that it is busy")
     wait_until(lambda: not replies[-1].is_busy, "the entries have passed")

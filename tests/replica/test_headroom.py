@@ -9,7 +9,6 @@ from raftkv.raft.types import Entry, EntryKind, LogPosition, Proposal
 from raftkv.replica.inputs import FollowerWaits, Housekeeping, Query, SnapshotRequest, Write
 from raftkv.replica.saving import SnapshotFailed
 from raftkv.replica.snapshots import SnapshotPolicy
-from raftkv.replica.throttle import Throttle
 from raftkv.state.term_settings import TermSettings, encode_settings
 from raftkv.storage.interface import StorageError
 from raftkv.storage.storage import Storage
@@ -180,16 +179,16 @@ class Frozen:
     """A state of 20 MiB that is frozen for a reader."""
 
     def __init__(self, memory=1 << 40, disk=1 << 40):
-        _, self.snapshots = filled(20)
+        lone, self.snapshots = filled(20)
         self.headroom = self.snapshots.headroom
         self.headroom.peak_budget = memory
         self.headroom.measured_disk(disk)
         self.progress = 0.0
         self.snapshots.lend(lambda: self.progress)
-        self.throttle = Throttle(self.headroom)
+        self.intake = lone.replica.intake
 
     def admitted(self, inputs, now=0.0):
-        return self.throttle.admit(inputs, now)
+        return self.intake.admit(inputs, now)
 
 
 def test_a_large_machine_delays_nothing():
@@ -202,7 +201,7 @@ def test_the_reader_hurries_before_writes_are_delayed():
     frozen = Frozen(memory=38 * MIB)
     assert len(frozen.admitted([write()] * 3)) == 3
     assert frozen.headroom.must_hurry
-    assert not frozen.throttle.delayed
+    assert not frozen.intake.throttled
 
 
 def test_writes_pass_in_order_as_the_reader_advances_and_never_exhaust_the_free_space():
@@ -215,8 +214,8 @@ def test_writes_pass_in_order_as_the_reader_advances_and_never_exhaust_the_free_
             admitted += more
         assert len(admitted) < 18
         frozen.snapshots.take_back()
-        while frozen.throttle.delayed:
-            assert frozen.throttle.deadline < 1
+        while frozen.intake.throttled:
+            assert frozen.intake.deadline() <= frozen.intake.retry_s
             admitted += frozen.admitted([])
         assert [*map(id, admitted)] == [*map(id, writes)]
 
@@ -235,7 +234,7 @@ def test_heartbeats_and_reads_overtake_delayed_entries():
     heartbeat, check_of_arrival = replace(first, entries=()), replace(first, prev=LogPosition(1, 7), entries=())
     read, waits = Query(len, Response()), FollowerWaits(3)
     assert frozen.admitted([first, second, heartbeat, check_of_arrival, read, waits]) == [first, heartbeat, read]
-    assert [*frozen.throttle.delayed] == [second, check_of_arrival, waits]
+    assert [*frozen.intake.throttled] == [second, check_of_arrival, waits]
 
 
 def test_a_member_that_shares_its_disk_saves_while_the_snapshot_fits_into_its_share():

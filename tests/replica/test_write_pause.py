@@ -11,7 +11,7 @@ def lone():
     """A leader that has synced one write, and holds a second."""
     lone = leading()
     lone.run_round(lone.write("SET k 1")[0])
-    lone.replica.pause_writes(lone.now)
+    lone.replica.intake.pause(lone.now)
     lone.events.clear()
     lone.run_round(lone.write("SET k 2")[0])
     return lone

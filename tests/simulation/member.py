@@ -1,7 +1,7 @@
 """A simulated member: a process on a machine with a disk, a clock and a place in the network.
 
 The machine outlives the process. Each process has a real `Storage`, `StateMachine` and `Replica`, driven as
-`NodeRuntime` drives them: inputs wait in a queue for the next round, a timer starts a round at the deadline, and calls
+`Rounds` drives them: inputs wait in a queue for the next round, a timer starts a round at the deadline, and calls
 to a paused process wait.
 
 Subclasses of the three (watched.py) tell the checks what happens, and pass *boundaries*: each change of the disk, each
@@ -41,7 +41,6 @@ from raftkv.raft.messages import (
 )
 from raftkv.raft.stalls import LIKELY_CAUSE
 from raftkv.raft.types import Configuration, Entry, EntryKind, Proposal
-from raftkv.replica.gathering import Gathering
 from raftkv.replica.inputs import (
     ConfigurationChange,
     Input,
@@ -198,7 +197,6 @@ class Member:
         self._storage: WatchedStorage | None = None
         self._snapshots: SnapshotStreams | None = None
         self.small_machine: SmallMachine | None = None
-        self._gathering = Gathering()
         self._crash: Crashed | None = None
         self._inbox: list[Input] = []
         self._stopped: list[tuple[str, Packet]] = []
@@ -356,7 +354,7 @@ class Member:
             cpu_time=lambda: self._apply_latency,
         )
         self.checks.started(self.id, self.replica)
-        self._gathering = Gathering()
+        self.replica.intake.may_gather = plan.seed >= BATCHING_FROM
         if plan.has_small_machines:
             self.small_machine = SmallMachine(self, plan, world.random(f"{self.name}/machine {self._process}"))
         if self.comparer is not None:
@@ -580,20 +578,12 @@ class Member:
             self._inbox.append(inputs.pop())  # it arrives during the round
         self._latency = 0.0
         self._in_round = True
-        raft, gathering = self.replica.raft, self._gathering
-        gathers = self._plan.seed >= BATCHING_FROM and raft.disk_speed.is_slow and isinstance(raft.role, Leader)
-        if gathers or gathering.held:
-            inputs = gathering.admit(inputs, self._time_in_round())
-        throttle = self.small_machine and self.small_machine.throttle
-        if throttle:
-            inputs = throttle.admit(inputs, self._time_in_round())
-        durable_index = raft.log.durable_index
-        more = self._run_replica(inputs, self._time_in_round())
+        raft, intake = self.replica.raft, self.replica.intake
+        more = self._run_replica(intake.admit(inputs, self._time_in_round()), self._time_in_round())
         while raft.is_sync_deferred:
             self._serve_queued_reads()
             more = self._run_replica([], self._time_in_round())
-        if gathers and raft.log.durable_index != durable_index:
-            gathering.synced(self._time_in_round(), raft.disk_speed.sync_time)
+        intake.end_round(self._time_in_round)
         assert self._snapshots is not None
         self._snapshots.committed(self.replica.raft.committed_index)
         self._remember_cluster()
@@ -605,13 +595,12 @@ class Member:
         if more or (self._plan.extra_rounds and self.replica.had_work) or self._inbox:
             self._schedule(world.now)
             return
-        if throttle and throttle.delayed:
+        if intake.throttled:
             world.count("small machines", "rounds with delayed writes")
-            self._schedule(self.clock.true_time(min(throttle.deadline, self.replica.deadline())))
-            return
-        if gathering.held:
+        elif intake.gathered:
             world.count("storage", "rounds with gathered writes")
-            self._schedule(self.clock.true_time(min(gathering.deadline, self.replica.deadline())))
+        if intake.throttled or intake.gathered:
+            self._schedule(self.clock.true_time(self.replica.deadline()))
             return
         if self._pending:
             raise Violation(f"{self.name} does not reply to {describe(next(iter(self._pending.values())))}")
@@ -641,10 +630,10 @@ class Member:
         self._apply_latency = self.log_sync = 0.0
         more = self.replica.run_round(inputs, now)
         self.replica.raft.carried_out(self._time_in_round(), self.log_sync)
-        if self.replica._paused_until and self.replica._held:
+        if self.replica.intake.paused_until and self.replica.intake.blocked:
             self._world.count("storage", "rounds with paused writes")
         if self._plan.pauses_writes and self.log_sync and self._rng.random() < 0.1:
-            self.replica.pause_writes(self._time_in_round())
+            self.replica.intake.pause(self._time_in_round())
         if (backlog := self.replica.raft.backlog).size:
             backlog.applied_in(self._apply_latency * self._plan.clock_rates[self.id])
             if backlog.ms > 1000 * self.config.election_timeout:
@@ -658,7 +647,7 @@ class Member:
         return self.clock.read() + self._latency * self._plan.clock_rates[self.id]
 
     def _work_long(self) -> None:
-        """Now and then an input or an entry takes long, and the member stays in touch as `NodeRuntime` does."""
+        """Now and then an input or an entry takes long, and the member stays in touch as `Rounds` does."""
         assert self.replica is not None
         raft = self.replica.raft
         heartbeats: list[Any] = [item for item in self._inbox if raft.is_heartbeat(item)]
@@ -668,8 +657,7 @@ class Member:
         self._spend(self.config.heartbeat_interval * self._rng.random())
         self.replica.has_paused = True
         self.count("messages", "pauses for heartbeats")
-        for message in raft.heartbeat_during_apply(heartbeats, self._time_in_round()):
-            self._send(message)
+        self.replica.heartbeat_during_apply(heartbeats, self._time_in_round())
 
     def _remember_cluster(self) -> None:
         assert self.replica is not None

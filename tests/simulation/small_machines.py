@@ -1,7 +1,7 @@
 """Simulates members that are short of memory and disk space.
 
 The simulated data is tiny, so no budget is computed. Instead, the effects of a small machine happen at random: the
-leader changes the limits, the throttle delays writes while the state is frozen, members save or merge without an
+leader changes the limits, the intake delays writes while the state is frozen, members save or merge without an
 applied entry, and followers install a snapshot by a restart.
 """
 
@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING
 
 from raftkv.raft.types import EntryKind, Proposal
 from raftkv.replica.inputs import Housekeeping, Write
-from raftkv.replica.throttle import Throttle
 from raftkv.server.host import BlockingCaller
 from raftkv.state.term_settings import encode_settings
 
@@ -35,7 +34,10 @@ class SmallMachine:
         self._plan = plan
         self._rng = rng
         self._headroom = member.replica.snapshots.headroom
-        self.throttle = Throttle(self, 0.05 * plan.step, _THROTTLED_BYTES_PER_STEP / plan.step)
+        intake = member.replica.intake
+        intake.headroom = self
+        intake.retry_s = 0.05 * plan.step
+        intake.least_bytes_per_s = _THROTTLED_BYTES_PER_STEP / plan.step
         member.later(plan.step, self._tick)
 
     @property
