@@ -23,6 +23,8 @@ from typing import Final, Literal, NamedTuple
 
 from raftkv.config.fields import MIB, TIB
 from raftkv.protocol.shortages import COPIES_ON_DISK
+from raftkv.state.quotas.admission import reserve_for_results
+from raftkv.storage.storage import CACHE_BYTES
 
 Resource = Literal["memory", "disk"]
 
@@ -35,9 +37,9 @@ _KERNEL_SHARE: Final = 0.1
 the cached pages of its program and its files."""
 _SYSTEM_BYTES: Final = 160 * MIB
 """The memory that a machine needs for other programs: init, sshd, the journal, and an occasional update of packages."""
-_WORKING_BYTES: Final = (34 + 16) * MIB
-"""The memory that a node needs only under load: 34 MiB for the requests and responses in flight, and 16 MiB for the
-cache of log entries."""
+_WORKING_BYTES: Final = 34 * MIB + CACHE_BYTES
+"""The memory that a node needs only under load: 34 MiB for the requests and responses in flight, and the cache of log
+entries."""
 _BASE_BYTES: Final = 50 * MIB + _WORKING_BYTES
 """The memory of a node without its state. The interpreter and its modules take up to 50 MiB."""
 _WORKING_PER_OVERHEAD: Final = 4
@@ -95,14 +97,13 @@ class Budget(NamedTuple):
     def state_limit(self, kept_history: int = 0) -> int:
         """Return the largest MAX_STATE_BYTES that fits into this budget.
 
-        The limit leaves space for a short history, and for the reserve that workers may use above the limit
-        (state/quotas/admission.py). `kept_history` is the part of the history that a setting protects. That part may
+        The limit leaves space for a short history, and for the reserve that workers may use above the limit.
+        `kept_history` is the part of the history that a setting protects. That part may
         take up to half of the budget.
         """
         budget = max(min(self.memory, self.disk, self.snapshot), _LEAST_BYTES)
         history = max(_shortest_history(budget), min(kept_history, budget // 2))
-        reserve = min(budget // 8, 64 * MIB)  # as the state machine computes it
-        return budget - history - reserve
+        return budget - history - reserve_for_results(budget)
 
     def history_limit(self, state_bytes: int, in_force: int) -> tuple[int, Resource]:
         """Return the largest MAX_HISTORY_BYTES that fits beside keys of this size, and the resource that bounds it.

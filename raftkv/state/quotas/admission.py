@@ -94,9 +94,14 @@ def _reserve(store: LimitedStore, limit: int, level: int, is_above_all_jobs: boo
     of_jobs = count_state_bytes(store.jobs.taken_keys, store.jobs.taken_bytes)
     if store.cluster_version < QUOTAS_VERSION:
         return RESERVE_BYTES[level] + of_jobs if level == FOR_LOCKS else 0
-    for_results = max(RESERVE_BYTES[1], min(limit // 8, _MOST_FOR_RESULTS))
+    for_results = reserve_for_results(limit)
     above_results = RESERVE_BYTES[level] - RESERVE_BYTES[1]
     return for_results + above_results + (of_jobs if is_above_all_jobs else min(of_jobs, for_results))
+
+
+def reserve_for_results(limit: int) -> int:
+    """How far the results of jobs may exceed this limit."""
+    return max(RESERVE_BYTES[1], min(limit // 8, _MOST_FOR_RESULTS))
 
 
 def _refusal(quota: PrefixQuota) -> str:
