@@ -98,8 +98,7 @@ class Budget(NamedTuple):
         """Return the largest MAX_STATE_BYTES that fits into this budget.
 
         The limit leaves space for a short history, and for the reserve that workers may use above the limit.
-        `kept_history` is the part of the history that a setting protects. That part may
-        take up to half of the budget.
+        `kept_history` is the part of the history that a setting protects. That part may take up to half of the budget.
         """
         budget = max(min(self.memory, self.disk, self.snapshot), _LEAST_BYTES)
         history = max(_shortest_history(budget), min(kept_history, budget // 2))

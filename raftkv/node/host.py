@@ -17,12 +17,7 @@ from raftkv.protocol.cluster_ids import etcd_id_of
 from raftkv.protocol.versions import cluster_supports
 from raftkv.raft.types import SnapshotMeta
 from raftkv.replica.comparison import HashRequest
-from raftkv.replica.inputs import (
-    Input,
-    Reachable,
-    ReplicaCaller,
-    Unreachable,
-)
+from raftkv.replica.inputs import Input, Reachable, ReplicaCaller, Unreachable
 from raftkv.replica.replica import Replica
 from raftkv.server.host import HostMonitor
 from raftkv.server.server import Server

@@ -1,15 +1,7 @@
 """Assembles one member of a cluster from its parts, and starts and stops them.
 
-The algorithm itself is in raftkv/raft. The parts give it threads, the network, a clock and a disk:
-
-    replica_lock.py   queues the inputs, and lets one thread at a time run the rounds
-    rounds.py         what runs under that lock
-    outbox.py         sends the replica's messages
-    host.py           what the server and the APIs may ask of the member
-    ticks.py          the periodic work
-    fitting/          fits the member to its machine
-    founding.py       finds the member's cluster
-    monitor.py        measures the node
+The algorithm itself is in raftkv/raft. The parts give it threads, the network, a clock and a disk. Begin with rounds.py
+and host.py; docs/maintaining/architecture.md ("The parts of a node") lists the others.
 
 Shared state outside the replica has locks of its own, or is changed by single atomic operations. __init__.py lists all
 threads.
@@ -50,12 +42,7 @@ from raftkv.node.outbox import Outbox, connector, wall_clocks
 from raftkv.node.ports import own_profile
 from raftkv.node.replica_lock import ReplicaLock
 from raftkv.node.rounds import Rounds, StoppedRounds
-from raftkv.node.settings import (
-    core_config,
-    lowered_buffers,
-    service_limits,
-    snapshot_policy,
-)
+from raftkv.node.settings import core_config, lowered_buffers, service_limits, snapshot_policy
 from raftkv.node.snapshot_thread import SnapshotThread
 from raftkv.node.ticks import Periodic, Ticks
 from raftkv.peers.registry import PeerRegistry
@@ -65,11 +52,7 @@ from raftkv.peers.snapshot_sender import SnapshotSenders
 from raftkv.protocol import clock
 from raftkv.raft.stalls import WarningNote
 from raftkv.raft.types import Configuration
-from raftkv.replica.inputs import (
-    Input,
-    LocalQuery,
-    Wake,
-)
+from raftkv.replica.inputs import Input, LocalQuery, Wake
 from raftkv.replica.replica import Replica
 from raftkv.rpc import timed_waits
 from raftkv.server.host import BlockingCaller

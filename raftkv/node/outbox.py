@@ -12,9 +12,7 @@ from raftkv.config import NodeConfig
 from raftkv.node.host import MemberHost
 from raftkv.node.message_log import MessageLog
 from raftkv.node.replica_lock import ReplicaLock
-from raftkv.node.settings import (
-    sending_limits,
-)
+from raftkv.node.settings import sending_limits
 from raftkv.peers.membership import Membership
 from raftkv.peers.sender import PeerSender
 from raftkv.peers.snapshot_sender import SnapshotSenders
@@ -22,10 +20,7 @@ from raftkv.protocol import clock
 from raftkv.protocol.addresses import is_loopback
 from raftkv.protocol.versions import version_of_operations
 from raftkv.raft.messages import AppendEntries, InstallSnapshot, Message, Reply, RequestVote, TimeoutNow
-from raftkv.replica.inputs import (
-    Input,
-    Unreachable,
-)
+from raftkv.replica.inputs import Input, Unreachable
 from raftkv.replica.replica import Replica
 from raftkv.storage.interface import FileSystem
 from raftkv.view.recorder import Recorder

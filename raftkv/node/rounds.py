@@ -18,9 +18,7 @@ from raftkv.node.founding import Founding
 from raftkv.node.message_log import MessageLog
 from raftkv.node.monitor import Monitor
 from raftkv.node.replica_lock import ReplicaLock
-from raftkv.node.settings import (
-    first_settings,
-)
+from raftkv.node.settings import first_settings
 from raftkv.peers.belonging import types as belonging
 from raftkv.peers.control_stream import PING_INTERVAL_S
 from raftkv.peers.delivery import report_deliveries
@@ -31,12 +29,7 @@ from raftkv.protocol import clock
 from raftkv.raft.log import Diverged
 from raftkv.raft.member import Leader
 from raftkv.raft.messages import AppendEntries
-from raftkv.replica.inputs import (
-    Input,
-    SnapshotRequest,
-    is_read,
-    respond_not_leader,
-)
+from raftkv.replica.inputs import Input, SnapshotRequest, is_read, respond_not_leader
 from raftkv.replica.replica import Replica
 from raftkv.rpc.channel import SentTogether
 from raftkv.server.host import RunInBackground

@@ -10,10 +10,7 @@ from typing import Protocol
 from raftkv.api.listener import Listener
 from raftkv.node.disk_monitor import DiskMonitor
 from raftkv.protocol import clock
-from raftkv.replica.inputs import (
-    Input,
-    Paused,
-)
+from raftkv.replica.inputs import Input, Paused
 from raftkv.replica.replica import Replica
 from raftkv.server.ticker import TICK_S, Ticker
 from raftkv.storage.interface import LogStorage

@@ -49,8 +49,8 @@ class HostFounding(Protocol):
 
 
 class Host(Protocol):
-    """The node. All methods are safe from any thread. `ReplicaLock` implements `submit`, `delegate`, `enqueue` and
-    `is_batching`."""
+    """The member (node/host.py). All methods are safe from any thread. `ReplicaLock` implements `submit`, `delegate`,
+    `enqueue` and `is_batching`."""
 
     @property
     def membership(self) -> Membership: ...

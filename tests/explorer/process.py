@@ -1,4 +1,4 @@
-"""A running member: the real replica, `Membership.admit` and `ClusterIdentity`, driven as `NodeRuntime` drives them.
+"""A running member: the real replica, `Membership.admit` and `ClusterIdentity`, driven as a node drives them.
 
 Messages take no time and keep their order; tests/simulation varies that. What is kept of real timing is what founding
 depends on: members ping and poll at intervals, and pause after a failed call.

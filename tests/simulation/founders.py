@@ -157,7 +157,7 @@ class Founders:
 
 
 class Process:
-    """Drives a member as `NodeRuntime` does."""
+    """Drives a member as a node does."""
 
     def __init__(self, founders: Founders, id: int, may_found: bool) -> None:
         self.id = id

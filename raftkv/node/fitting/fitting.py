@@ -15,16 +15,11 @@ from raftkv.node.fitting.budget_monitor import BudgetMonitor
 from raftkv.node.fitting.limit_fitter import LimitFitter
 from raftkv.node.fitting.memory_release import MemoryRelease
 from raftkv.node.host import MemberHost
-from raftkv.node.settings import (
-    SettingsProposer,
-)
+from raftkv.node.settings import SettingsProposer
 from raftkv.peers.conversion import encode_budget
 from raftkv.peers.snapshot_receiver import SnapshotReceiver
 from raftkv.protocol import clock
-from raftkv.replica.inputs import (
-    Housekeeping,
-    LocalQuery,
-)
+from raftkv.replica.inputs import Housekeeping, LocalQuery
 from raftkv.replica.replica import Replica
 from raftkv.rpc import timed_waits
 from raftkv.server.host import BlockingCaller

@@ -307,7 +307,7 @@ class Service:
         return raft.leader_id == raft.id
 
     def propose_settings(self) -> None:
-        """As NodeRuntime does."""
+        """As a node does."""
         settings, replica = self._settings, self._replica
         limits = settings.max_history_changes, settings.max_history_bytes
         if self._member._plan.programs and replica.raft.is_serving and replica.machine.cluster_version < STATE_VERSION:
