@@ -17,7 +17,7 @@ import socket
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
@@ -199,7 +199,8 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
     _tune_garbage_collection()
     reserve_pools()
     node_log.start(arguments.log_level, program.log_outputs)
-    warnings = [*_address_warnings(place.address, server.hosts, members or {}), *(tls.warnings if tls else ())]
+    peers = *node.host.membership.addresses.values(), *place.others
+    warnings = [*_address_warnings(place.address, server.hosts, peers), *(tls.warnings if tls else ())]
     warnings += container_warnings(config)
     if warning := missing_tls(tls, server.open_ports):
         warnings.append(warning)
@@ -344,12 +345,13 @@ def _if_elsewhere(address: str, member: int, known: Identity | None) -> str:
     return advice
 
 
-def _address_warnings(address: str, hosts: Sequence[str], members: Mapping[int, str]) -> Iterator[str]:
-    """Yield warnings about the address of this node, which listens on `hosts`."""
+def _address_warnings(address: str, hosts: Sequence[str], members: Sequence[str]) -> Iterator[str]:
+    """Yield warnings about the address of this node, which listens on `hosts`. `members` has the known addresses of
+    members."""
     if is_wildcard(address):
         yield f"{address} is no address that another machine can connect to: change it before you add a member"
     host = address.rpartition(":")[0]
-    others = [a for a in members.values() if a.rpartition(":")[0] != host and not is_loopback(a)]
+    others = [a for a in members if a.rpartition(":")[0] != host and not is_loopback(a)]
     if others and all(is_loopback(f"{each}:1") for each in hosts):
         yield (
             f"listens only on {', '.join(sorted(hosts))}, where no other machine can connect: give this "

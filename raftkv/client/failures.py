@@ -10,7 +10,7 @@ from enum import Enum, auto
 from typing import Final, Literal, NamedTuple
 
 from raftkv.client.errors import Error
-from raftkv.protocol import errors, operations
+from raftkv.protocol import errors, operations, relay
 from raftkv.protocol.client_limits import EXCEEDS_MEMORY, TOO_MANY_WATCHES
 from raftkv.protocol.founding import AWAITS_USERS
 from raftkv.rpc import StatusCode
@@ -232,6 +232,8 @@ def member_failure(address: str, code: StatusCode, details: str) -> MemberFailur
         return advised
     for part, failure in _KNOWN_FAILURES.items():
         if part in details.lower():
+            if details.startswith(relay.ENDED):  # the failure is about the leader, and not about this address
+                return failure._replace(reason=details)
             return failure._replace(reason=failure.reason.format(host=address.rpartition(":")[0]))
     if code in REFUSALS:
         return _refusal(details)

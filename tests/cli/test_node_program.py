@@ -242,7 +242,7 @@ def test_addresses_that_differ_from_the_directory_are_refused_with_the_way_to_mo
     ],
 )
 def test_address_that_other_machines_can_not_reach_gives_a_warning(address, hosts, members, said):
-    found = list(node_program._address_warnings(address, hosts, dict(enumerate(members, 1))))
+    found = list(node_program._address_warnings(address, hosts, members))
     assert len(found) == len(said)
     assert all(words in line for words, line in zip(said, found, strict=True))
 

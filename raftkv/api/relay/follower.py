@@ -21,7 +21,7 @@ from raftkv.api.listener import Listener
 from raftkv.api.ports import ONLY_FOR_MEMBERS, claims_membership
 from raftkv.api.relay.leader import ACKNOWLEDGE_BYTES, PATH, IncomingRelay
 from raftkv.protocol.member_call import CONNECT_S, OpenedStream
-from raftkv.protocol.relay import HEADER, PATHS
+from raftkv.protocol.relay import ENDED, HEADER, PATHS
 from raftkv.rpc import StatusCode, timed_waits
 from raftkv.rpc.call import DISCARD, Call, Receiver, at_end, fail_call
 from raftkv.rpc.errors import RpcError, no_effect, reason_and_advice
@@ -252,7 +252,7 @@ class _OutgoingRelay:
             # method's, and wrongly conclude that nothing was done.
             keeps_code = cause.code is StatusCode.RESOURCE_EXHAUSTED and call.path == _STREAM
             code = cause.code if keeps_code else StatusCode.UNAVAILABLE
-            call.finish(code, f"the relay to member {self.leader} has ended: {reason_and_advice(cause.details)[0]}")
+            call.finish(code, f"{ENDED} {self.leader} has ended: {reason_and_advice(cause.details)[0]}")
             return
         self._release(self._held)
         try:

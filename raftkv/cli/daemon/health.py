@@ -31,7 +31,8 @@ def check_health(address: str, config: NodeConfig, page: str = "/readyz") -> str
     if not address:
         return "it has not joined yet"
     host, _, port = address.rpartition(":")
-    host = system_host({"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "[::]": "[::1]"}.get(host, host))
+    # A node on [::] accepts IPv4 too, and ::1 does not exist if IPv6 is switched off.
+    host = "127.0.0.1" if host in ("", "0.0.0.0", "[::]") else system_host(host)
     try:
         if endpoint.is_unix:
             with socket.socket(socket.AF_UNIX) as connected:

@@ -70,9 +70,10 @@ class GrpcioServer(RpcServer):
         places = [_close(opened) for opened in bind(address)]
         self.hosts += [(show_host(place), port) for place in places]
         try:
-            _submit(self._listen([f"{show_host(place)}:{place[1]}" for place in places])).result()
+            _submit(self._listen([*map(_address_of, places)])).result()
         except RuntimeError:
-            raise CannotListen(f"cannot listen on {address}: another process has just taken it") from None
+            why = "grpcio fails to, although the address was free a moment ago; try again, or use TRANSPORT = builtin"
+            raise CannotListen(f"cannot listen on {address}: {why}") from None
         return int(places[0][1])
 
     async def _listen(self, addresses: list[str]) -> None:
@@ -178,6 +179,13 @@ def _open_sockets() -> set[int]:
             if path.is_socket():
                 found.add(int(path.name))
     return found
+
+
+def _address_of(place: tuple[Any, ...]) -> str:
+    """A socket's address as `host:port`, with the zone if it is a link-local one."""
+    if len(place) == 4 and place[3]:
+        return f"[{place[0]}%{place[3]}]:{place[1]}"
+    return f"{show_host(place)}:{place[1]}"
 
 
 def _close(opened: socket.socket) -> tuple[Any, ...]:

@@ -157,7 +157,8 @@ class GrpcioStream:
         if connecting.is_guarded():  # grpcio connects in C, where the guard would not see it
             host, _, port = address.rpartition(":")
             connecting.connect((host.strip("[]"), int(port)), self._connect_s).close()
-        target = f"dns:///{address}"  # without the scheme, the host `unix` would name a file
+        # Without the scheme, the host `unix` would name a file. In a URL, an IPv6 zone begins with %25.
+        target = "dns:///" + re.sub(r"%(?!25\D)", "%25", address)
         if self._tls is None:
             return grpc.insecure_channel(target, [*self._options.items()])
         if isinstance(self._tls, MemberTls):

@@ -43,6 +43,13 @@ def test_health_of_a_node_that_wants_certificates_is_known_without_one_that_it_a
         wait_until(lambda: check_health(cluster.addresses[0], NodeConfig(**settings)) == "", "it is ready", 30)
 
 
+def test_node_on_all_ipv6_addresses_is_asked_over_ipv4_which_works_even_if_ipv6_is_off(tmp_path):
+    with Cluster(tmp_path, size=1, is_forked=True) as cluster:
+        cluster[1].start()
+        config = NodeConfig(listen=cluster.addresses[0].replace("127.0.0.1", "[::]"))
+        wait_until(lambda: check_health("", config) == "", "it is ready", 30)
+
+
 @pytest.mark.parametrize("client_certs", ["optional", "required"])
 def test_node_that_refuses_its_own_certificate_from_clients_is_asked_without_one(tmp_path, client_certs):
     ours, clients = Authority(tmp_path), Authority(tmp_path, "clients")

@@ -318,6 +318,7 @@ def test_wrong_host_name_is_named() -> None:
         ("INTERNAL", "a frame that is too large", "not a raftkv node"),
         ("UNIMPLEMENTED", "Method not found!", "not a raftkv node"),
         ("OK", "", "not a raftkv node"),
+        ("UNAVAILABLE", *["the relay to member 2 has ended: cannot resolve b: Name or service not known"] * 2),
         ("UNAVAILABLE", "Connection reset by peer", "UNAVAILABLE"),
         ("DEADLINE_EXCEEDED", "no response in time", "DEADLINE_EXCEEDED"),
     ],
