@@ -123,6 +123,7 @@ class MemberHost:
         self.founding.identity.pinged(request, is_admitted)
         if is_admitted:
             self.file_systems[request.candidate_id] = request.file_system
+            self.peers.connection_check.pinged(request.candidate_id, request.process)
 
     def note_misdirected(self, claimed_id: int, where: str, why: str) -> None:
         self.founding.identity.refused(claimed_id)
