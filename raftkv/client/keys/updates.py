@@ -57,6 +57,8 @@ class Update:
         self._deadline = monotonic() + store.timeout
         self._last_start = self._deadline - store.timeout * _RESERVE
         self._conflicts = 0
+        self._pause_s = _FIRST_PAUSE_S
+        """The upper limit of the last pause."""
         self._may_skip_turn = may_skip_turn
         self._waiters: list[Update] = []
         """The queue of updates of this key, once this update has joined it. The first in the queue has the turn."""
@@ -86,8 +88,8 @@ class Update:
             self.end()
             return True
         self._conflicts += 1
-        longest_s = min(_FIRST_PAUSE_S * 2**self._conflicts, _LONGEST_PAUSE_S)
-        await sleep(random.SystemRandom().uniform(0, longest_s))
+        self._pause_s = min(2 * self._pause_s, _LONGEST_PAUSE_S)
+        await sleep(random.SystemRandom().uniform(0, self._pause_s))
         if monotonic() > self._last_start:
             raise _late("another write changed the key before each attempt to update it")
         self._limit_turn()  # the caller's thread may be interrupted before its next `read`

@@ -122,6 +122,20 @@ def test_update_that_always_conflicts_was_not_applied(client, addresses):
     assert client.get("always") == b"other"
 
 
+@slow_test
+def test_update_outlasts_more_conflicts_than_a_float_has_doublings(client, addresses, monkeypatch):
+    monkeypatch.setattr(updates, "_LONGEST_PAUSE_S", 0.0)
+    conflicts = iter(range(1100))
+
+    def change(value):
+        if (number := next(conflicts, None)) is not None:
+            client.set("contended", str(number))
+        return b"after " + (value or b"")
+
+    with Client(addresses, timeout=600) as patient:
+        assert patient.update("contended", change) == b"after 1099"
+
+
 def test_update_in_a_futures_callback_is_refused_though_others_wait(client):
     refusals = SimpleQueue()
 
