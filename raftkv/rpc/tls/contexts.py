@@ -9,6 +9,7 @@ from contextlib import contextmanager, suppress
 from typing import Any, Final, NamedTuple
 
 from raftkv.rpc.tls.files import NotYetValid, Pair, PemFile, add_ca_certs, add_pair, reason_of, wrong
+from raftkv.rpc.tls.sessions import ServerContext
 
 
 class Policy(NamedTuple):
@@ -62,7 +63,7 @@ def client_context(policy: Policy = DEFAULT_POLICY) -> ssl.SSLContext:
 
 def server_context(pair: Pair, policy: Policy = DEFAULT_POLICY) -> ssl.SSLContext:
     """Create the context of a server with this certificate. Raises TlsError."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context = ServerContext(ssl.PROTOCOL_TLS_SERVER)
     policy.apply(context)
     context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_TICKET
     context.num_tickets = 0  # a resumed session would not check the client's certificate again
