@@ -61,6 +61,15 @@ class Error(Exception):
         error._consequence = consequence
         return error
 
+    def _copy(self) -> Error:
+        """Return an equal error without a traceback. An object that stores an error stores and raises only copies: the
+        frames of a traceback refer to that object, so only the garbage collector could free it."""
+        copy = type(self).__new__(type(self), *self.args)
+        vars(copy).update(vars(self))
+        if self.__cause__ is not None:
+            copy.__cause__ = self.__cause__
+        return copy
+
 
 class NotApplied(Error):
     """The call certainly had no effect. Every read that fails raises this class."""

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final, Protocol
 
 from raftkv.rpc.errors import RpcError
-from raftkv.rpc.stream import Ended, Stream
+from raftkv.rpc.stream import Ended, Stream, ignore
 from raftkv.rpc.transports import OpenedStream as OpenedStream
 
 CONNECT_S: Final = 6.0
@@ -63,19 +63,12 @@ class MemberCall:
         self._is_cancelled = False
         self._needs_login = needs_login
         path = method if method.startswith("/") else f"/RaftNode/{method}"
-        self._open: Callable[[], OpenedStream] = partial(
-            open_stream,
-            address,
-            path,
-            self._take,
-            self._ended,
-            min(silence_s or connect_s, connect_s),
-            silence_s=silence_s,
-        )
+        self._open = partial(open_stream, address, path, silence_s=silence_s)
+        self._connect_s = min(silence_s or connect_s, connect_s)
         self._begin()
 
     def _begin(self) -> None:
-        stream = self._stream = self._open()
+        stream = self._stream = self._open(self._take, self._ended, self._connect_s)
         stream.send(self._request, is_last=True)
         if self._is_cancelled:  # `cancel` may have been called while the stream was being opened
             stream.cancel()
@@ -99,4 +92,6 @@ class MemberCall:
             self._needs_login = None
             self._begin()  # with a new token
         else:
-            self._done(self._message, status)
+            done = self._done
+            self._done = self._received = ignore
+            done(self._message, status)

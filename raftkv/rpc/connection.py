@@ -411,10 +411,13 @@ class ServerConnection(Http2Connection):
         self.loop.forget(self)
         self.close()
         self._host.forget(self)
+        with self.lock:
+            self.http2.disconnect()
         for call in [*self.http2.streams.values()]:
             call.end()
-        if self._plain is not None:
-            self.call(self._plain.closed)
+        if (plain := self._plain) is not None:
+            self._plain = DISCARD  # the handler refers to the connection
+            self.call(plain.closed)
 
     @property
     def is_in_handshake(self) -> bool:
@@ -504,6 +507,8 @@ class ServerConnection(Http2Connection):
                 else:
                     call.begin(value)
                     call.receiver = self._begin(call, method)
+                    if call.is_over:  # `Call.end` may have dropped the receiver before it was set
+                        call.receiver = DISCARD
                     if is_end:
                         call.receiver.closed()
             elif kind == frames.RST_STREAM:

@@ -133,7 +133,7 @@ _JOINED_BYTES: Final = 1 << 18
 class Outgoing:
     """A queue of bytes for a socket, with functions to call when the socket has accepted them."""
 
-    __slots__ = ("_waiting", "due", "is_blocked", "parts", "refill", "taken", "written")
+    __slots__ = ("_is_closed", "_waiting", "due", "is_blocked", "parts", "refill", "taken", "written")
 
     def __init__(self) -> None:
         self.parts: list[bytes | memoryview] = []
@@ -148,8 +148,9 @@ class Outgoing:
         """Functions to call now, without holding the connection's lock (`Channel.lock`)."""
         self.is_blocked = False
         """Whether the socket's buffer is full: it has not accepted all of the last data."""
-        self.refill: Callable[[], None] = lambda: None
+        self.refill: Callable[[], None] | None = None
         """Called when the buffer has space again. Writes the messages that `Http2` held back meanwhile."""
+        self._is_closed = False
 
     def write(self, data: bytes, sent: Sent | None = None) -> None:
         """Add data to the queue. `sent` is called when the socket has accepted the last byte or, if only a few bytes
@@ -159,7 +160,7 @@ class Outgoing:
         self.written += len(data)
         if sent is not None:
             if self.is_blocked or self.written - self.taken > EARLY_BYTES:
-                self._waiting.append((self.written, sent))
+                self._wait(sent)
             else:
                 self.due.append(sent)
 
@@ -204,11 +205,23 @@ class Outgoing:
     def unblock(self) -> None:
         """Let data be sent, since the socket's buffer has space again."""
         self.is_blocked = False
-        self.refill()
+        if (refill := self.refill) is not None:
+            refill()
 
     def after(self, sent: Sent) -> None:
         """Call `sent` once the socket has accepted all data written so far."""
         if self.taken < self.written:
-            self._waiting.append((self.written, sent))
+            self._wait(sent)
         else:
             self.due.append(sent)
+
+    def _wait(self, sent: Sent) -> None:
+        if not self._is_closed:
+            self._waiting.append((self.written, sent))
+
+    def close(self) -> None:
+        """Drop the functions that wait for the socket, now and from now on. They will never be due, and would keep the
+        connection in a reference cycle."""
+        self._is_closed = True
+        self._waiting.clear()
+        self.refill = None

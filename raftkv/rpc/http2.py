@@ -299,6 +299,11 @@ class Http2(Generic[S]):
         if self._long:
             self._long.discard(stream.id)
 
+    def disconnect(self) -> None:
+        """Drop the functions that refer to the connection, which has ended, so that reference counting frees it."""
+        self._new_stream = None
+        self.out.close()
+
     def drop(self, stream: S) -> None:
         """Send nothing more on the stream, not even its waiting messages."""
         stream.is_ending = True
@@ -410,7 +415,8 @@ class Http2(Generic[S]):
                 self._adjust_send_windows()
                 self._advance_all()
         except ProtocolError as error:
-            events.append((ERROR, None, error, True))
+            # A copy: the original's traceback refers to `events`, which would be a reference cycle.
+            events.append((ERROR, None, ProtocolError(str(error), error.code), True))
         return events
 
     @property

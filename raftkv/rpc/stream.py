@@ -110,6 +110,11 @@ def unseen_s(size: int, hides_progress: bool) -> float:
     return max(first_frame_s, size / SLOWEST_BYTES_PER_S) if hides_progress else first_frame_s
 
 
+def ignore(*_: object) -> None:
+    """Replaces the callbacks of a call that has ended. They refer to the call's owner, so only the garbage collector
+    could free a call that kept them."""
+
+
 class Stream(Channel):
     """Any thread may call `send` and `cancel`, which never block. The stream's own thread calls the functions
     `received` and `ended`, which should not raise. But if the system can't start this thread, the constructor calls
@@ -467,6 +472,7 @@ class Stream(Channel):
         if self._successor is None:
             with self.lock:
                 self._http2.close(self._call)  # frees the unsent messages
+        self._successor = None  # it refers to the stream
 
     def finish(self) -> None:
         """Close the connection, and call `ended` once. It waits for no lock and no thread, and may be repeated."""
@@ -480,7 +486,10 @@ class Stream(Channel):
         if not self._has_heard and monotonic() - self._connected_at >= 0.9 * _HUNG_S:
             connecting.avoid(self._address, self._peer)
         status = self._status or RpcError(StatusCode.UNKNOWN, "")
-        self.ended(RpcError(StatusCode.CANCELLED, "cancelled") if self._is_cancelled else status)
+        ended = self.ended
+        self.received = self.ended = ignore
+        self._http2.disconnect()
+        ended(RpcError(StatusCode.CANCELLED, "cancelled") if self._is_cancelled else status)
 
     def _end(self, status: RpcError) -> None:
         self._status = self._status or status

@@ -168,6 +168,7 @@ class Http1Connection:
             self._response = None
             functions, self._at_end = self._at_end, []
             self._release(self._ticket)
+            self._ticket = None  # it refers to this object
         for function in functions:
             function()
 
@@ -273,6 +274,7 @@ class Http1Connection:
                 # bytes after it, and `_refuse` would send this error in place of the response.
                 event = h11.PAUSED if self._response is not None else self._http.next_event()
             except h11.RemoteProtocolError as error:
+                error.__traceback__ = None  # h11 raises it from its own method, which makes a reference cycle
                 self._refuse(error.error_status_hint, str(error))
                 return None
             if self._http.they_are_waiting_for_100_continue:

@@ -207,6 +207,7 @@ class ClientStream:
             sizes, self._sizes = self._sizes, []
             self._unsent_bytes = 0
             self._waiting.clear()
+            self._take = lambda data: None  # its owner refers to this stream, which would be a reference cycle
         for size in sizes:
             self._context.response_budget.release(size, self.account)
         self._context.response_budget.forget(self)

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from raftkv.client.failures import FailureKind, is_token_refused, kind_of
@@ -189,13 +190,11 @@ class _StreamAfterLogin:
     def __init__(
         self, login: Login, address: str, method: str, open_with: Callable[[str], OpenedStream], ended: Ended
     ) -> None:
-        self._open = open_with
-        self._ended = ended
         self._lock = threading.RLock()
         self._waiting: list[tuple[bytes, bool]] = []
         self._is_cancelled = False
         self.opened: OpenedStream | None = None
-        self._call = login.authenticate(address, method, self._authenticated)
+        self._call = login.authenticate(address, method, partial(self._authenticated, open_with, ended))
 
     def send(self, data: bytes, is_last: bool = False) -> None:
         message = data, is_last
@@ -206,17 +205,19 @@ class _StreamAfterLogin:
         if (opened := self.opened or self._call) is not None:
             opened.cancel()
 
-    def _authenticated(self, token: str | None, status: RpcError) -> None:
+    def _authenticated(
+        self, open_with: Callable[[str], OpenedStream], ended: Ended, token: str | None, status: RpcError
+    ) -> None:
         if token is not None:
             with self._lock:
                 if not self._is_cancelled:
-                    self.opened = self._open(token)
+                    self.opened = open_with(token)
                     for message in self._waiting:
                         self.opened.send(*message)
                     self._cancel_if_asked(self.opened)
                     return
             status = RpcError(StatusCode.CANCELLED, "cancelled")
-        self._ended(status)
+        ended(status)
 
     def _cancel_if_asked(self, opened: OpenedStream) -> None:
         if self._is_cancelled:  # while the stream was being opened

@@ -139,12 +139,9 @@ class PendingCall:
 
     def result(self) -> Any:
         """Return the result of a call that has ended, or raise its Error."""
-        if not isinstance(self.outcome, Error):
-            return self.outcome
-        try:
-            raise self.outcome
-        finally:
-            del self  # the traceback refers to this frame
+        if isinstance(self.outcome, Error):
+            raise self.outcome._copy()
+        return self.outcome
 
     def run_callbacks(self) -> None:
         for callback in self.callbacks.copy():

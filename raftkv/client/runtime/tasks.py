@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, Protocol, TypeVar, cast
 
-from raftkv.client.errors import NotApplied
+from raftkv.client.errors import Error, NotApplied
 from raftkv.client.runtime.waiting import NEVER, Mailbox, call_soon
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.sockets.portable import has_greenlets
@@ -100,7 +100,10 @@ class Task:
         self._is_awaited = is_awaited
 
     def end(self, result: object, error: BaseException | None) -> None:
-        self.error = error
+        # A traceback refers to this task, so only that of an unexpected error is kept.
+        if isinstance(error, asyncio.CancelledError):
+            error = asyncio.CancelledError()
+        self.error = error._copy() if isinstance(error, Error) else error
         self.cancel = lambda: None
         self.ended.set(result)
         if not (error is None or self._is_awaited or isinstance(error, asyncio.CancelledError)):
@@ -111,7 +114,7 @@ class Task:
         if isinstance(self.error, asyncio.CancelledError):
             raise NotApplied("the client is closed", "CANCELLED")
         if self.error is not None:
-            raise self.error
+            raise self.error._copy() if isinstance(self.error, Error) else self.error
         return self.ended.value
 
 

@@ -84,7 +84,7 @@ class Feed(RemoteWatcher):
         """Wait until it is certain that all later changes will be delivered. Raises NotApplied."""
         await self._beginning.ended.wait()
         if self._error is not None:
-            raise self._error
+            raise self._error._copy()
 
     async def wait(self, timeout: float | None = None) -> bool:
         """Wait until there are events. Returns False if there are none after `timeout` seconds. Raises the error with
@@ -93,7 +93,7 @@ class Feed(RemoteWatcher):
         has_time = True
         while not self.events:
             if self._error is not None:
-                raise self._error
+                raise self._error._copy()
             if not has_time:
                 return False
             self._news.clear()
@@ -114,7 +114,7 @@ class Feed(RemoteWatcher):
         revision = await self._hub.revision(self.key)
         while self.next_revision <= revision or self.events:
             if self._error is not None:
-                raise self._error
+                raise self._error._copy()
             if now() >= began + self._hub.timeout:
                 text = gave_up("no member has sent the latest changes", self._hub.timeout)
                 raise NotApplied(text, "DEADLINE_EXCEEDED")
@@ -182,7 +182,7 @@ class Feed(RemoteWatcher):
 
     def _end(self, error: Error) -> None:
         self._is_paused = False
-        self._error = self._error or error
+        self._error = self._error or error._copy()
         self._news.set()
 
 

@@ -83,7 +83,7 @@ class _Copy(Mapping[bytes, bytes]):
         if self._is_inherited():
             self._resume()
         if self._error is not None:
-            raise self._error.with_traceback(None)  # else the traceback would grow with each read
+            raise self._error._copy()
         if self._max_age is not None and self.age > self._max_age:
             raise NotApplied(f"the cluster has not confirmed the mirror for {self.age:.0f} s (max_age)", "UNAVAILABLE")
         return self._items
@@ -153,7 +153,7 @@ class _Copy(Mapping[bytes, bytes]):
         if self._is_inherited():
             await self._open()
         elif self._error is not None:
-            raise self._error.with_traceback(None)
+            raise self._error._copy()
         elif self._is_closed:
             raise NotApplied("the mirror is closed", "CANCELLED")
         elif self._feed is not None:
@@ -177,7 +177,7 @@ class _Copy(Mapping[bytes, bytes]):
                 self._apply([feed.pop() for _ in range(len(feed.events))])
         except Error as error:
             if error.code != "CANCELLED":  # else the client or the mirror is closed
-                self._error = error
+                self._error = error._copy()
                 _LOG.error("a mirror has ended: %s", error)
 
     def _apply(self, events: list[Event]) -> None:

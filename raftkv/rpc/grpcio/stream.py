@@ -93,6 +93,7 @@ class GrpcioStream:
         try:
             start_thread("stream", self._run, method, tuple(metadata))
         except RuntimeError as error:  # the system cannot start another thread
+            self._received = self._ended = stream.ignore
             ended(RpcError(StatusCode.UNAVAILABLE, str(error)))
 
     def send(self, data: bytes, is_last: bool = False) -> None:
@@ -141,7 +142,8 @@ class GrpcioStream:
             with self._channel() as channel:
                 self._carry_out(channel, method, metadata)
             status = RpcError(StatusCode.OK, "")
-        except grpc.RpcError:
+        except grpc.RpcError as failed_call:
+            failed_call.__traceback__ = None  # grpcio raises the call itself, which makes a reference cycle
             status = _status_of(self._call)
         except connecting.Blocked as blocked:
             status = RpcError(StatusCode.PERMISSION_DENIED, str(blocked.strerror))
@@ -150,7 +152,9 @@ class GrpcioStream:
         finally:
             self._status = status = self._status or status
             self._unsent.put(None)
-            self._ended(status)
+            ended = self._ended
+            self._received = self._ended = stream.ignore
+            ended(status)
 
     def _channel(self) -> grpc.Channel:
         address = stream.route(self._address, self._connect_s, self) if stream.route else self._address

@@ -124,6 +124,7 @@ def _race(places: list[SocketAddress], deadline: float) -> socket.socket:
                 next_at = 0.0
         raise failure
     finally:
+        del failure  # its traceback refers to this frame, which would be a reference cycle
         for attempt in attempts.values():
             attempt.close()
 

@@ -18,15 +18,15 @@ def cas_in_use(chain: Sequence[Fields], cas: Collection[Fields]) -> list[Fields]
 
     If there are several paths, as with a renewed or cross-signed CA, this takes the one that lasts longest.
     """
+    return _cas_above(chain[0], {*cas, *chain[1:]}, cas) if chain else []
 
-    def above(certificate: Fields, unused: set[Fields]) -> list[Fields]:
-        issuers = [] if is_self_issued(certificate) else _issuers(certificate, unused)
-        # Like OpenSSL, prefer a CA in the file to a copy in the chain, even if that copy lasts longer.
-        paths = [[each, *above(each, unused - {each})] for each in issuers if each in cas]
-        paths = paths or [path for each in issuers if (path := above(each, unused - {each}))]
-        return max(paths, key=lambda path: min(each.not_after for each in path), default=[])
 
-    return above(chain[0], {*cas, *chain[1:]}) if chain else []
+def _cas_above(certificate: Fields, unused: set[Fields], cas: Collection[Fields]) -> list[Fields]:
+    issuers = [] if is_self_issued(certificate) else _issuers(certificate, unused)
+    # Like OpenSSL, prefer a CA in the file to a copy in the chain, even if that copy lasts longer.
+    paths = [[each, *_cas_above(each, unused - {each}, cas)] for each in issuers if each in cas]
+    paths = paths or [path for each in issuers if (path := _cas_above(each, unused - {each}, cas))]
+    return max(paths, key=lambda path: min(each.not_after for each in path), default=[])
 
 
 def _issuers(certificate: Fields, candidates: Collection[Fields]) -> list[Fields]:

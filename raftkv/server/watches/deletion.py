@@ -21,33 +21,33 @@ class NextChange:
         deleted. If the history was compacted, `done` may also be called without a change, so the caller has to check
         the keys."""
         self._hub = hub
-        self._done = done
-        self._is_over = False
-        self._is_removed = False
+        self._done: Callable[[], None] | None = done
         # Watch from the revision after `revision` on. The state machine's revisions are one lower than those of etcd's
         # API, so there the next one is `revision` itself.
-        self._watcher = KeyWatcher(self, 0, key, end, next_revision=revision, no_puts=no_puts)
-        hub.run_soon(lambda: hub.add(self._watcher))
+        watcher = KeyWatcher(self, 0, key, end, next_revision=revision, no_puts=no_puts)
+        self._watcher: KeyWatcher | None = watcher
+        """None once it is removed. Like `_done`, it refers to this object, which would remain a reference cycle."""
+        hub.run_soon(lambda: hub.add(watcher))
 
     def cancel(self) -> None:
         """Stop waiting. Safe from any thread."""
         self._hub.run_soon(self._remove)
 
     def _remove(self) -> None:
-        if not self._is_removed:
-            self._is_over = self._is_removed = True
+        if self._watcher is not None:
             self._hub.remove(self._watcher)
+        self._watcher = self._done = None
 
     def send(self, response: bytes) -> None:
-        if not self._is_over:
-            self._is_over = True
+        if (done := self._done) is not None:
+            self._done = None
             self.cancel()
-            self._done()
+            done()
 
     def flush(self) -> None: ...
 
     def compacted(self, watcher: KeyWatcher, revision: int) -> None:
         # The hub has already removed the watcher. A removal that `send` has requested may still be queued, and must do
         # nothing.
-        self._is_removed = True
+        self._watcher = None
         self.send(b"")
