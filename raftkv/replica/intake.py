@@ -54,7 +54,7 @@ class Intake:
 
         self.headroom = headroom
         self.retry_s = 0.005
-        self.least_bytes_per_s: float = 1 << 20
+        self.least_bytes_per_s = float(1 << 20)
         """Throttled inputs are reconsidered every `retry_s`. They pass at `least_bytes_per_s` even if the reader of the
         frozen state makes no progress."""
         self._retry_at = math.inf
