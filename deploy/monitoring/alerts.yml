@@ -459,9 +459,9 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: clients wait for a lock that has been held for {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.job }}: an awaited lock, or a schedule's run, has lasted {{ $value | humanizeDuration }}"
           description: >-
-            The command DOCTOR names the lock and its holder, and says what to do if that process hangs.
+            The command DOCTOR names the lock or the schedule, and says what to do if its process hangs.
 
       # The alert ends when a run succeeds, or when the schedule's record is deleted.
       - alert: RaftkvScheduleFailed
@@ -469,7 +469,7 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: the last run of the schedule {{ $labels.schedule }} has failed or was lost"
+          summary: "{{ $labels.job }}: the last run of the schedule {{ $labels.schedule }} has failed, or was lost or missed"
           description: >-
             The command SCHEDULES shows the exception, and the process whose log has the details.
 

@@ -61,6 +61,8 @@ class HeldLock(NamedTuple):
     is_election_or_schedule: bool = False
     state: str = ""
     """For a schedule whose client reports it, "running" or "reserved"."""
+    holders: int = 1
+    """How many clients hold the lock. The other fields describe the first of them."""
 
 
 class HeldJob(NamedTuple):
@@ -382,6 +384,7 @@ def _named(row: HeldLock | QueueRow | Quota) -> bytes:
     if isinstance(row, HeldLock):
         text = f" lease {row.lease} token {row.token} waiting {row.waiting}"
         text += "" if row.held is None else f" {show_hold(row.holder, row.held, row.is_lower_bound)}"
+        text += f", the first of {row.holders} holders" if row.holders > 1 else ""
         text += ", as an election or a schedule" * row.is_election_or_schedule
         text += ", running" * (row.state == "running")
     elif isinstance(row, Quota):

@@ -1,4 +1,4 @@
-"""Checks the applications: their queues and locks. Findings are notices, since a long task is legitimate."""
+"""Checks the applications: their queues and locks. No finding fails DOCTOR, since a long task is legitimate."""
 
 from __future__ import annotations
 
@@ -8,12 +8,14 @@ from typing import Final
 
 from raftkv.client.errors import Error
 from raftkv.doctor.applications import longest_locks, read_queues, show_age, show_hold, show_process
+from raftkv.doctor.finding_table import NOTICE, WARNING
 from raftkv.doctor.remedies import with_command
 from raftkv.doctor.report import MAX_SHOWN, Finding, first_few
 from raftkv.doctor.view import ExaminedCluster
 from raftkv.protocol.celery_jobs import is_control_queue
 from raftkv.protocol.key_ranges import quoted
 from raftkv.protocol.lock_keys import name_of
+from raftkv.protocol.schedule_records import is_too_long
 from raftkv.wire import raft_pb2 as wire
 
 _LONG_MS: Final = 60_000
@@ -133,17 +135,26 @@ def _advice_for_job(view: ExaminedCluster, queue: bytes, hold: wire.Hold) -> str
 
 
 def _held_locks(view: ExaminedCluster, holds: Sequence[wire.Hold]) -> Iterator[Finding]:
-    for hold in sorted(holds, key=lambda each: not each.waiting):
-        if hold.held_ms < _LONG_MS:
-            continue
+    for hold in sorted(filter(_is_long, holds), key=lambda each: not (each.waiting or _is_run(each))):
         name = name_of(hold.name)
-        if hold.state == wire.HoldReport.RUNNING:
+        if _is_run(hold):
             problem = f"a run of the schedule {quoted(name)} has not ended: its lock {_held(hold, hold.waiting)}"
+            if hold.success_ms:
+                problem += f"; the last successful run took {show_age(hold.success_ms / 1000)}"
             advice = f"{_IF_HUNG}: another process then starts the next run when it is due."
         else:
             problem = f"the lock {quoted(name)} {_held(hold, hold.waiting)}"
             advice = f"{_IF_HUNG}: that frees the lock."
-        yield Finding.of("long_hold", problem, _with_release(view, hold, advice, _IF_UNREACHABLE, name))
+        advice = _with_release(view, hold, advice, _IF_UNREACHABLE, name)
+        yield Finding.of("long_hold", problem, advice, level=WARNING if hold.success_ms else NOTICE)
+
+
+def _is_run(hold: wire.Hold) -> bool:
+    return hold.state == wire.HoldReport.RUNNING
+
+
+def _is_long(hold: wire.Hold) -> bool:
+    return is_too_long(hold.held_ms / 1000, hold.success_ms / 1000) if _is_run(hold) else hold.held_ms >= _LONG_MS
 
 
 def _with_release(view: ExaminedCluster, hold: wire.Hold, advice: str, purpose: str, *names: bytes) -> str:

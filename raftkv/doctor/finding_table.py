@@ -210,10 +210,18 @@ GENERAL: Final[Mapping[str, Row]] = {
     "no_worker": Row(NOTICE, Exit.PASSES, "No worker has served a queue's waiting jobs for a minute"),
     "jobs_expired": Row(NOTICE, Exit.PASSES, "Jobs have expired in the last 15 minutes before a worker took them"),
     "job_returns": Row(NOTICE, Exit.PASSES, "A job has had five attempts or more"),
-    "long_hold": Row(NOTICE, Exit.PASSES, "A job or a lock has been held for over a minute"),
+    "long_hold": Row(
+        NOTICE,
+        Exit.PASSES,
+        "A job or a lock has been held for over a minute, or a schedule's run is "
+        "[too long](../programming/schedules.md#long-runs)",
+        "a warning for a run if an earlier one has succeeded",
+    ),
     "jobs_failed": Row(NOTICE, Exit.PASSES, "A queue has failed jobs"),
     "schedule_failed": Row(
-        NOTICE, Exit.PASSES, "The last run of a [schedule](../programming/schedules.md) has failed, or was lost"
+        NOTICE,
+        Exit.PASSES,
+        "The last run of a [schedule](../programming/schedules.md) has failed, or was lost or missed",
     ),
     "schedule_overdue": Row(NOTICE, Exit.PASSES, "A run of a schedule is more than a minute late"),
     "denied": Row(NOTICE, Exit.PASSES, "A client was denied access in the last 15 minutes"),

@@ -14,7 +14,7 @@ from raftkv.doctor.view import ExaminedCluster
 from raftkv.protocol.client_identity import as_text
 from raftkv.protocol.key_ranges import quoted
 from raftkv.protocol.lock_keys import SCHEDULE_RECORD
-from raftkv.protocol.schedule_records import FAILED, LOST, MAX_MESSAGE_BYTES, OVERDUE
+from raftkv.protocol.schedule_records import FAILED, LOST, MAX_MESSAGE_BYTES, MISSED, OVERDUE
 
 if TYPE_CHECKING:  # a node uses this module, but does not need the client
     from raftkv.client.coordination.schedules.schedule_status import ScheduleRun, ScheduleStatus
@@ -36,6 +36,8 @@ def show_time(time: datetime) -> str:
 
 def show_run(run: ScheduleRun) -> str:
     """Describe a run, as the rest of a sentence that begins with "the last run". It may have control characters."""
+    if run.exception == MISSED:
+        return f"was due at {show_time(run.began)}, and was {MISSED}"
     place = f"at {show_time(run.began)} on {run.process}"
     if run.outcome == LOST:
         text = f"began {place}, and was lost"
@@ -52,6 +54,8 @@ def _failed(view: ExaminedCluster, schedules: Sequence[ScheduleStatus]) -> Itera
             continue
         if run.outcome == LOST:
             cause = "That process died, or lost the schedule's lock, so the run may be incomplete."
+        elif run.exception == MISSED:
+            cause = "No process ran the schedule then, or it could not reach the cluster. The run is not made up."
         else:
             cause = "That process's log has the details."
         advice = f"{cause} This notice ends when a run succeeds."

@@ -336,7 +336,9 @@ TOPICS: Final[Mapping[str, Mapping[str, Row]]] = {
         ),
         "raftkv_lock_longest_hold_seconds": Row(
             GAUGE,
-            "On the leader: the longest time that a lock with waiting clients has been held. Elections do not count.",
+            "On the leader: the longest time that a lock with waiting clients has been held. Elections do not count. "
+            "A schedule's run counts once it is [too long](../programming/schedules.md#long-runs), with or without a "
+            "standby.",
         ),
     },
     "Schedules": {
@@ -347,7 +349,8 @@ TOPICS: Final[Mapping[str, Mapping[str, Row]]] = {
         ),
         "raftkv_schedule_last_run_failed": Row(
             GAUGE,
-            "On the leader: 1 if the last run has failed or was lost. For (others), the number of such schedules.",
+            "On the leader: 1 if the last run has failed, or was lost or missed. For (others), the number of such "
+            "schedules.",
             labels="schedule",
         ),
         "raftkv_schedule_overdue_seconds": Row(

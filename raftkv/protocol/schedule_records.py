@@ -19,11 +19,15 @@ PROGRESS: Final = SCHEDULE_START[1:]
 """The key of `SCHEDULE_START`, after `<name>/`."""
 CRON, EVERY, BEAT = "cron", "every", "beat"
 SUCCEEDED, FAILED, LOST = "succeeded", "failed", "lost"
+MISSED: Final = "missed: no process began the run within its grace period"
+"""The exception of a missed run. Its outcome is FAILED, since released programs know no fourth outcome."""
 WAITING, RUNNING, OVERDUE, UNKNOWN = "waiting", "running", "overdue", "unknown"
 STATES: Final = WAITING, RUNNING, OVERDUE, UNKNOWN
 """The states that a node derives from a record."""
 HOLD_BACK_S: Final = 5
 """A schedule that runs more often writes its record only at this interval, unless the outcome changes."""
+_LONG_RUN_S: Final = 20 * 60
+_LONG_RUN_FACTOR: Final = 3
 MAX_NAME_BYTES: Final = 200
 MAX_MESSAGE_BYTES: Final = 1000
 _PADDED_BYTES: Final = 640
@@ -62,6 +66,8 @@ class ScheduleRecord(NamedTuple):
     """0 if nothing is scheduled."""
     running_since: float | None = None
     last_run: Run | None = None
+    success_duration: float | None = None
+    """The duration of the last successful run. It is stored only if that run is not `last_run`."""
 
     def encode(self) -> bytes:
         fields = {
@@ -73,7 +79,20 @@ class ScheduleRecord(NamedTuple):
             "next_due": _clamped(self.next_due),
             "last_run": self.last_run and self.last_run._asdict(),
         }
+        if self.success_duration is None or (self.last_run and self.last_run.outcome == SUCCEEDED):
+            del fields["success_duration"]
         return json.dumps(fields, ensure_ascii=False, separators=(",", ":")).encode().ljust(_PADDED_BYTES)
+
+    def last_success_duration(self) -> float | None:
+        """Return how many seconds the last successful run took; None if that is not known."""
+        run = self.last_run
+        return run.duration if run is not None and run.outcome == SUCCEEDED else self.success_duration
+
+    def times(self) -> str:
+        """Describe when the schedule runs. The text is the same for a record and for its decoded copy."""
+        if self.kind == EVERY:
+            return f"every {min(self.interval, _MAX_SECONDS):.10g} s"
+        return f"{self.kind} {bounded(self.expression, MAX_NAME_BYTES)!r} in {self.timezone}"
 
     def last_run_without_writer(self) -> Run | None:
         """Return the last run, given that the writer no longer holds the lock. A run that has begun is then lost."""
@@ -101,8 +120,15 @@ def decode_record(value: bytes) -> ScheduleRecord | None:
             next_due=_seconds(fields["next_due"]),
             running_since=None if fields["running_since"] is None else _seconds(fields["running_since"]),
             last_run=None if fields["last_run"] is None else _decode_run(fields["last_run"]),
+            success_duration=None if fields.get("success_duration") is None else _seconds(fields["success_duration"]),
         )
     return None
+
+
+def is_too_long(seconds: float, success_duration: float) -> bool:
+    """Whether DOCTOR and the alerts report a run of this length. `success_duration` is that of the last successful run,
+    or 0 if it is not known."""
+    return seconds > max(_LONG_RUN_S, _LONG_RUN_FACTOR * success_duration)
 
 
 def lock_of(name: bytes, kind: str) -> bytes:

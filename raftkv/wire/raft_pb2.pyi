@@ -445,7 +445,7 @@ class CeleryTask(_message.Message):
     def __init__(self, name: _Optional[str] = ..., id: _Optional[str] = ...) -> None: ...
 
 class Hold(_message.Message):
-    __slots__ = ("name", "process", "program", "held_ms", "is_at_least", "attempts", "waiting", "lease", "token", "state", "task")
+    __slots__ = ("name", "process", "program", "held_ms", "is_at_least", "attempts", "waiting", "lease", "token", "state", "task", "success_ms")
     NAME_FIELD_NUMBER: _ClassVar[int]
     PROCESS_FIELD_NUMBER: _ClassVar[int]
     PROGRAM_FIELD_NUMBER: _ClassVar[int]
@@ -457,6 +457,7 @@ class Hold(_message.Message):
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     TASK_FIELD_NUMBER: _ClassVar[int]
+    SUCCESS_MS_FIELD_NUMBER: _ClassVar[int]
     name: bytes
     process: bytes
     program: str
@@ -468,7 +469,8 @@ class Hold(_message.Message):
     token: int
     state: HoldReport.State
     task: CeleryTask
-    def __init__(self, name: _Optional[bytes] = ..., process: _Optional[bytes] = ..., program: _Optional[str] = ..., held_ms: _Optional[int] = ..., is_at_least: bool = ..., attempts: _Optional[int] = ..., waiting: _Optional[int] = ..., lease: _Optional[int] = ..., token: _Optional[int] = ..., state: _Optional[_Union[HoldReport.State, str]] = ..., task: _Optional[_Union[CeleryTask, _Mapping]] = ...) -> None: ...
+    success_ms: int
+    def __init__(self, name: _Optional[bytes] = ..., process: _Optional[bytes] = ..., program: _Optional[str] = ..., held_ms: _Optional[int] = ..., is_at_least: bool = ..., attempts: _Optional[int] = ..., waiting: _Optional[int] = ..., lease: _Optional[int] = ..., token: _Optional[int] = ..., state: _Optional[_Union[HoldReport.State, str]] = ..., task: _Optional[_Union[CeleryTask, _Mapping]] = ..., success_ms: _Optional[int] = ...) -> None: ...
 
 class LocksRequest(_message.Message):
     __slots__ = ("longest", "prefix", "start")

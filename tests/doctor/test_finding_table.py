@@ -35,8 +35,10 @@ def test_check_chooses_a_level_only_if_the_row_explains_it(calls):
     assert [name for name in varying if not FINDINGS[name].other_level] == []
 
 
-def test_only_notices_pass():
-    assert {(row.level, row.other_level) for row in FINDINGS.values() if row.exit is Exit.PASSES} == {(NOTICE, "")}
+def test_only_notices_and_long_runs_pass():
+    passing = {name: row for name, row in FINDINGS.items() if row.exit is Exit.PASSES}
+    assert {row.level for row in passing.values()} == {NOTICE}
+    assert [name for name, row in passing.items() if row.other_level] == ["long_hold"]
 
 
 @pytest.mark.parametrize(

@@ -71,7 +71,7 @@ class Service:
         write_programs(ROOT / "docs/programming/queues.md", directory)
         (directory / "tasks.py").write_text(_TASKS)
         (directory / "tasks.log").touch()
-        self._settings = [f"RAFTKV_ADDRESSES={','.join(addresses)}", f"HOME={directory}", f"PYTHONPATH={ROOT}"]
+        self._settings = [f"RAFTKV_URL=raftkv://{','.join(addresses)}", f"HOME={directory}", f"PYTHONPATH={ROOT}"]
         self.workers = [self._worker(f"worker-{number}") for number in (1, 2, 3)]
         self.workers[0].is_immortal = True
         self._requests: list[Request] = []

@@ -10,7 +10,7 @@ from heapq import heappop, heappush
 from typing import Final, NamedTuple
 
 from raftkv.api.http.exposition import Metric, labels, metric
-from raftkv.server.observation.holders import count_waiting, describe_lock, held_locks
+from raftkv.server.observation.holders import longest_hold_ms
 from raftkv.server.queues import count_jobs
 from raftkv.server.server import Server
 from raftkv.state.machine import StateMachine
@@ -114,11 +114,10 @@ def of_queues(readings: Iterable[QueueReading], named: int) -> list[Metric]:
 
 
 def read_locks(server: Server) -> float | None:
-    """The longest hold of a lock for which a client waits, in seconds. Waits for the replica's lock."""
+    """The longest hold of a lock that alerts should see, in seconds. Waits for the replica's lock."""
 
     def read(machine: StateMachine) -> float:
-        key = next((key for key in held_locks(machine) if count_waiting(machine, key)), None)
-        return describe_lock(machine, key, server.host.status().log_time_ms).held_ms / 1000 if key else 0
+        return longest_hold_ms(machine, server.host.status().log_time_ms) / 1000
 
     return server.read_locally(read) if server.host.status().serving else None
 

@@ -8,7 +8,7 @@ from functools import partial
 
 from raftkv.api.http.exposition import Metric, labels, metric
 from raftkv.api.http.queue_metrics import OTHERS
-from raftkv.protocol.schedule_records import FAILED, LOST, STATES
+from raftkv.protocol.schedule_records import FAILED, LOST, MISSED, STATES
 from raftkv.server.observation.schedules import read_page
 from raftkv.server.server import Server
 from raftkv.wire import raft_pb2 as wire
@@ -48,7 +48,7 @@ def of_schedules(schedules: Iterable[wire.Schedule], named: int) -> list[Metric]
             next_due[label] = each.next_due
         if each.HasField("last_run"):
             began[label] = each.last_run.began
-            if each.last_run.outcome != LOST:
+            if each.last_run.outcome != LOST and each.last_run.exception != MISSED:
                 durations[label] = each.last_run.duration
     return [
         metric("raftkv_schedules", {labels(state=state): states[state] for state in STATES} if ranked else {}),

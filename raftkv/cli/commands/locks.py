@@ -15,7 +15,7 @@ from raftkv.client.coordination.holds.locks import Lock
 from raftkv.client.errors import Error, NotHeld
 from raftkv.client.keys.space import UNKNOWN_CALL
 from raftkv.doctor.applications import read_locks, show_process, show_state
-from raftkv.protocol.lock_keys import KeyKind, kind_of_key
+from raftkv.protocol.lock_keys import HOLDERS, QUEUE, KeyKind, kind_of_key
 from raftkv.wire.etcd.kv_pb2 import KeyValue
 from raftkv.wire.raft_pb2 import LocksRequest, LocksResponse
 
@@ -54,17 +54,23 @@ def _row(lock: LocksResponse.Lock) -> HeldLock:
     hold = lock.hold
     holder = show_process(hold.process, hold.program)
     seconds = hold.held_ms / 1000 if lock.HasField("hold") else None
+    holders = _count_holders(lock.name, lock.waiting + 1, is_held=lock.HasField("hold"))
     return HeldLock(
         lock.name,
         f"{lock.lease:x}",
         lock.token,
-        lock.waiting,
+        hold.waiting if holders else lock.waiting + 1,
         holder,
         seconds,
         hold.is_at_least,
         lock.is_lasting,
         show_state(hold),
+        holders,
     )
+
+
+def _count_holders(name: bytes, tickets: int, is_held: bool) -> int:
+    return tickets if name.endswith(HOLDERS) else int(is_held)
 
 
 def _scan_for_locks(client: Client, prefix: bytes) -> list[HeldLock]:
@@ -74,11 +80,14 @@ def _scan_for_locks(client: Client, prefix: bytes) -> list[HeldLock]:
         kind, name = kind_of_key(item.key, item.lease)
         if kind is KeyKind.TICKET:
             lines.setdefault(name, []).append(item)
-    holders = {name: min(places, key=lambda place: place.create_revision) for name, places in sorted(lines.items())}
-    return [
-        HeldLock(name, f"{holder.lease:x}", holder.create_revision, len(lines[name]) - 1)
-        for name, holder in holders.items()
-    ]
+    rows = []
+    for name, tickets in sorted(lines.items()):
+        first = min(tickets, key=lambda ticket: ticket.create_revision)
+        is_queue = name.endswith(QUEUE) and name.removesuffix(QUEUE) + HOLDERS in lines
+        holders = _count_holders(name, len(tickets), is_held=not is_queue)
+        queue = lines.get(name.removesuffix(HOLDERS) + QUEUE, []) if name.endswith(HOLDERS) else tickets[holders:]
+        rows.append(HeldLock(name, f"{first.lease:x}", first.create_revision, len(queue), holders=holders))
+    return rows
 
 
 def elect(

@@ -192,8 +192,8 @@ DETAILS: Final[Mapping[str, Details]] = {
         "token, the number of waiting clients, the process that holds the lock, and how long it has held the lock. For "
         "a schedule, this duration is measured from the start of the latest run, and the wait for the next run does "
         "not count.",
-        "A semaphore or a read-write lock appears under two names, `name/holders` and `name/queue`. In the line of "
-        "`name/holders`, all holders except the first are counted as waiting.",
+        "A semaphore or a read-write lock appears under two names, `name/holders` and `name/queue`. The first "
+        "line shows the oldest holder and the number of holders. Both lines count the clients that wait in the queue.",
         "Members keep the durations and holders only in memory. After a member restarts, it may know only a lower "
         "bound for a duration, which it marks with `at least`. The holder is unknown until it renews its lease.",
         "An election without a value is shown as a lock until the Python library renews its lease. With other "

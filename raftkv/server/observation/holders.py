@@ -7,8 +7,18 @@ from enum import Enum
 from itertools import islice
 from typing import Final, NamedTuple
 
-from raftkv.protocol.lock_keys import HOLDERS, QUEUE, SCHEDULE_MARK, SCHEDULE_START, bounds, decode_claim, name_of
+from raftkv.protocol.lock_keys import (
+    HOLDERS,
+    QUEUE,
+    SCHEDULE_MARK,
+    SCHEDULE_RECORD,
+    SCHEDULE_START,
+    bounds,
+    decode_claim,
+    name_of,
+)
 from raftkv.protocol.revisions import to_etcd
+from raftkv.protocol.schedule_records import decode_record, is_too_long
 from raftkv.server.access.callers import Caller
 from raftkv.server.backend import Backend
 from raftkv.server.methods import Respond
@@ -92,6 +102,19 @@ def held_locks(machine: StateMachine) -> Iterator[bytes]:
                 yield key
 
 
+def longest_hold_ms(machine: StateMachine, time_ms: int) -> int:
+    """Return the longest hold that alerts should see: of a lock for which a client waits, or of a schedule's run that
+    is too long. A standby of a schedule is no sign of trouble."""
+    longest_ms = 0
+    for key in held_locks(machine):
+        is_run = _running_ms(machine, key) is not None
+        if is_run or (not longest_ms and count_waiting(machine, key)):
+            hold = describe_lock(machine, key, time_ms)
+            if not is_run or is_too_long(hold.held_ms / 1000, hold.success_ms / 1000):
+                longest_ms = max(longest_ms, hold.held_ms)
+    return longest_ms
+
+
 def count_waiting(machine: StateMachine, key: bytes) -> int:
     """Return how many clients wait for the lock that the ticket with this key holds."""
     name = name_of(key)
@@ -110,6 +133,10 @@ def describe_lock(machine: StateMachine, key: bytes, time_ms: int) -> wire.Hold:
     else:
         hold.held_ms = max(time_ms - machine.tickets.restored_ms, 0)
         hold.is_at_least = True
+    if hold.state == wire.HoldReport.RUNNING:
+        record = decode_record(machine.get(name_of(key) + SCHEDULE_RECORD) or b"")
+        if record is not None and (seconds := record.last_success_duration()) is not None:
+            hold.success_ms = max(round(1000 * seconds), 1)
     return hold
 
 

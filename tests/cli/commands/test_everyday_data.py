@@ -4,6 +4,7 @@ import os
 import re
 
 from raftkv.cli.commands import keys
+from raftkv.cli.commands.locks import _scan_for_locks
 
 
 def test_incr_adds_one_or_the_amount(say, values, refusal):
@@ -16,6 +17,20 @@ def test_incr_adds_one_or_the_amount(say, values, refusal):
 def test_ttl_shows_the_seconds_that_are_left(values):
     *_, brief, lasting, missing = values("PUT a 1 --ttl 600", "SET b 1", "TTL a", "TTL b", "TTL c")
     assert (500 < brief <= 600, lasting, missing) == (True, None, None)
+
+
+def test_locks_counts_no_holder_of_a_semaphore_as_waiting(say, values, client):
+    def counts():
+        rows = [(row["name"], row["holders"], row["waiting"]) for row in values("LOCKS")[0]]
+        assert [(row.name.decode(), row.holders, row.waiting) for row in _scan_for_locks(client, b"")] == rows
+        return rows
+
+    with client.semaphore("s", 2), client.semaphore("s", 2):
+        assert counts() == [("s/holders", 2, 0)]
+        assert re.search(" waiting 0 .*, the first of 2 holders\n", say("LOCKS"))
+        with client.lease() as waiter:
+            client.put(f"s/queue/{waiter.id:x}", " 2", lease=waiter)
+            assert counts() == [("s/holders", 2, 1), ("s/queue", 0, 1)]
 
 
 def test_locks_lists_holders_and_counts_those_who_wait(say, values, client, monkeypatch):

@@ -36,7 +36,7 @@ def place(tmp_path, addresses):
 
 
 def environment(home, addresses):
-    own = {"RAFTKV_ADDRESSES": " ".join(addresses), "PYTHONPATH": str(ROOT), "HOME": str(home)}
+    own = {"RAFTKV_URL": f"raftkv://{','.join(addresses)}", "PYTHONPATH": str(ROOT), "HOME": str(home)}
     return {**os.environ, **own, "XDG_RUNTIME_DIR": str(home)}
 
 

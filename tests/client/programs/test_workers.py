@@ -1,10 +1,12 @@
 """The programs of docs/programming/queues.md and schedules.md, run with the commands on these pages."""
 
 import re
+import runpy
 import shlex
 import signal
 import subprocess
 import sys
+import threading
 import time
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection
@@ -82,8 +84,7 @@ def test_scheduler_that_ends_just_before_the_due_time_loses_no_run(place, start,
 
 
 @slow_test
-def test_management_command_of_django_runs_its_schedule_until_sigterm(place, start, client, addresses):
-    place["env"]["RAFTKV_URL"] = f"raftkv://{','.join(addresses)}"
+def test_management_command_of_django_runs_its_schedule_until_sigterm(place, start, client):
     commands = place["cwd"] / "shop/management/commands"
     commands.mkdir(parents=True)
     write_programs(ROOT / "docs/programming/schedules.md", place["cwd"])
@@ -101,6 +102,66 @@ def test_management_command_of_django_runs_its_schedule_until_sigterm(place, sta
     assert process.wait(60) == 0
     assert set(output().splitlines()) == {"cleared"}
     assert client.exists("clear-sessions/.start/tick")
+
+
+def adapt(program, *replacements):
+    source = program.read_text()
+    for old, new in replacements:
+        assert old in source
+        source = source.replace(old, new)
+    program.write_text(source)
+
+
+@slow_test
+def test_asynchronous_worker_limits_its_jobs_runs_its_schedule_and_stops_in_order(place, start, client):
+    hang = "async def fetch(url):\n", "async def fetch(url):\n    await asyncio.sleep(600 * (url == 'slow'))\n"
+    adapt(place["cwd"] / "async_worker.py", hang, ("0 3 * * *", "* * * * * *"), (", 30)", ", 1)"), ("=5", "=1"))
+    pages = client.queue("pages")
+    slow, _ = pages.put("slow"), pages.put("fast")
+    worker, output = start("python async_worker.py", "worker")
+    wait_until(lambda: "fetched fast" in output() and "cleaned up" in output() and pages.failure(slow), "all", 60)
+    assert pages.failure(slow).exception.endswith("TimeoutError")
+    worker.terminate()
+    assert worker.wait(60) == 0
+    assert client.schedules("clean-pages")[0].process is None
+
+
+@slow_test
+def test_job_fails_at_its_time_limit_and_the_worker_goes_on(place, start, client):
+    adapt(place["cwd"] / "convert_worker.py", ("timeout=60", "timeout=1"), ("=3", "=1"))
+    (place["cwd"] / "convert.py").write_text("import time; time.sleep(600)")
+    videos = client.queue("videos")
+    ids = videos.put("a"), videos.put("b")
+    start("python convert_worker.py", "worker")
+    wait_until(lambda: all(map(videos.failure, ids)), "both jobs have failed", 60)
+    assert videos.failure(ids[0]).exception == "subprocess.TimeoutExpired"
+
+
+def test_result_of_a_job_is_found_by_its_id(place, client):
+    def handle(job):
+        stop.set()
+        program["add_up"](client, job)
+
+    program = runpy.run_path(str(place["cwd"] / "sums.py"))
+    sums = client.queue("sums", max_attempts=1)
+    for value, expected in ([], ("done", 0)), (7, ("failed", "'int' object is not iterable")):
+        id = sums.put(value)
+        assert program["status"](client, id) == ("pending", None)
+        sums.work(handle, stop=(stop := threading.Event()))
+        assert program["status"](client, id) == expected
+
+
+@slow_test
+def test_extra_run_and_scheduled_run_wait_for_the_same_lock(place, start, client):
+    write_programs(ROOT / "docs/programming/schedules.md", place["cwd"])
+    adapt(place["cwd"] / "billing.py", ("@daily", "* * * * * *"))
+    with client.lock("billing/run"):
+        _, scheduled = start("python billing.py", "scheduled")
+        process, extra = start("python billing.py now", "extra")
+        wait_until(lambda: len(client.keys("billing/run/")) == 3, "both wait", 60)
+        assert "billed" not in scheduled() + extra()
+    assert (process.wait(60), extra()) == (0, "billed\n")
+    wait_until(lambda: "billed" in scheduled(), "the scheduled run", 60)
 
 
 CALLS_THAT_OVERLAP = """

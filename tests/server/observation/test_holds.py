@@ -9,10 +9,11 @@ import pytest
 
 from raftkv.protocol.celery_jobs import eta_of, task_of
 from raftkv.protocol.operations import Code
+from raftkv.protocol.schedule_records import Run, ScheduleRecord
 from raftkv.server.access.callers import Callers
 from raftkv.server.observation.clients import ClientRecord
 from raftkv.server.observation.hold_reports import note_renewals, note_reports
-from raftkv.server.observation.holders import describe_lock, held_locks
+from raftkv.server.observation.holders import describe_lock, held_locks, longest_hold_ms
 from raftkv.server.observation.queue_health import health_of
 from raftkv.server.queues import count_jobs
 from raftkv.state.coordination.job_times import EMPTIED_MS, EXPIRED_MS, LONG_LIVED_MS, JobTimes
@@ -260,6 +261,35 @@ def test_daily_schedule_is_a_hold_only_while_it_runs(machine):
         assert [held_ms // HOUR_MS for _, held_ms, _, _ in locks(member)] == [1]
         report(member, 2, token, HoldReport.RESERVED)
         assert locks(member) == []
+
+
+@pytest.mark.parametrize("has_standby", [False, True])
+@pytest.mark.parametrize(
+    ("last_run", "success_s", "limit_s"),
+    [
+        (None, None, 1200),
+        (Run(0, "succeeded", "", 60), None, 1200),
+        (Run(0, "succeeded", "", 3600), None, 10800),
+        (Run(0, "failed", "", 3600), None, 1200),
+        (Run(0, "failed", "", 1), 3600, 10800),
+    ],
+)
+def test_run_counts_for_the_alert_once_it_is_too_long(machine, has_standby, last_run, success_s, limit_s):
+    token = machine.do(Code.LOCK, tail=b"scheduler", lease=2).value
+    machine.do(Code.MARK, tail=b"tick", lease=2, revision=token, ttl=86400)
+    if has_standby:
+        machine.do(Code.LOCK, tail=b"standby", lease=3, waits=1)
+    machine.write(NAME + b"/.schedule", ScheduleRecord("every", last_run=last_run, success_duration=success_s).encode())
+    report(machine, 2, token, HoldReport.RUNNING)
+    assert longest_hold_ms(machine, 1000 * limit_s) == 0
+    assert longest_hold_ms(machine, 1000 * (limit_s + 1)) == 1000 * (limit_s + 1)
+
+
+def test_plain_lock_counts_for_the_alert_only_while_a_client_waits(machine):
+    machine.do(Code.LOCK, lease=2)
+    assert longest_hold_ms(machine, 5000) == 0
+    machine.do(Code.LOCK, lease=3, waits=1)
+    assert longest_hold_ms(machine, 5000) == 5000
 
 
 @pytest.mark.parametrize(

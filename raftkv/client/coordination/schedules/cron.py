@@ -168,7 +168,7 @@ class CronSchedule(Schedule):
         progress = _Progress(start, int(wall_time) if due is None else due - 1)
         unhandled = self._times.next_after(handled)
         if stored is None or start < stored.start or handled > wall_time or unhandled <= progress.handled:
-            await self._record(progress, unhandled)
+            await self._record(progress, unhandled, makes_up=due is not None)
 
         upcoming = self._times.next_after(wall_time)
         if due is None:
@@ -188,11 +188,13 @@ class CronSchedule(Schedule):
             raise
         return True
 
-    async def _record(self, progress: _Progress, unhandled: int) -> None:
+    async def _record(self, progress: _Progress, unhandled: int, makes_up: bool) -> None:
         """Store the progress, and log the runs that were skipped from the due time `unhandled` up to
-        `progress.handled`."""
+        `progress.handled`. `makes_up`: a later run is about to begin."""
         while unhandled <= progress.handled and await self._read(claim_suffix(unhandled)) is not None:
             unhandled = self._times.next_after(unhandled)
+        if not makes_up:  # before the write: if its outcome is unknown, the next attempt may find nothing to skip
+            self._recorder.skip(unhandled, progress.handled)
         ttl = self._times.next_after(progress.handled) - progress.handled + _PROGRESS_TTL_S
         await self._lock._mark(PROGRESS, progress.encode(), ttl)
         if (last := self._times.latest_between(unhandled - 1, progress.handled)) is not None:

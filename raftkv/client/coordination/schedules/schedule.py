@@ -35,8 +35,8 @@ from raftkv.client.runtime.ending import hidden_interrupt
 from raftkv.client.runtime.tasks import Signal, Task, sleep
 from raftkv.client.watches.change import next_change
 from raftkv.protocol.key_ranges import quoted
-from raftkv.protocol.lock_keys import SCHEDULE_MARK
-from raftkv.protocol.schedule_records import EVERY, ScheduleRecord
+from raftkv.protocol.lock_keys import SCHEDULE_MARK, SCHEDULE_RECORD, key_of
+from raftkv.protocol.schedule_records import EVERY, ScheduleRecord, decode_record
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.sockets.portable import has_green_threads
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
@@ -48,10 +48,16 @@ _CLAIM_S: Final = 0.5
 _DENIED_S: Final = 1.0
 _DESCRIBE_S: Final = 0.5
 """How long the log line at the start of `every` waits for the cluster."""
+_COMPARE_S: Final = 2.0
+"""When a standby first compares its times with the holder's. The pause doubles until the holder has a record."""
 _JITTER: Final = 0.1
 """A run that is late by less than this part of the interval does not shift the later ones."""
 _LONG_RUN: Final = 5
 """A run that takes this many intervals, and at least a second, is logged with a warning."""
+_OTHER_TIMES: Final = (
+    "raftkv: the schedule %s does not run as %s while %s runs it as %s; unless you are changing its times, give each "
+    "schedule its own name"
+)
 
 
 def _ends_schedule(failure: BaseException) -> bool:
@@ -89,6 +95,8 @@ class Schedule:
         self._function = function
         self._stop = checked_stop(stop)
         self._recorder = ScheduleRecorder(self._store, name, definition)
+        self._own_times = definition.times()
+        self._has_warned_of_times = False
         self._has_started = False
         self._run_ended = Signal()
         self._running_since: float | None = None
@@ -159,10 +167,29 @@ class Schedule:
 
     async def _take_lock(self, value: bytes = b"") -> None:
         """Wait until this process holds the lock, or is stopped."""
-        if await self._lock.take(self, True, -1, value, self._stop):
+        self._store.spawn(self._compare_times(wait_ended := Signal()))
+        try:
+            is_held = await self._lock.take(self, True, -1, value, self._stop)
+        finally:
+            wait_ended.set()
+        if is_held:
             ticket = self._lock.holder()
             ticket.lease._report_with(ticket.revision, self._activity)
             await self._recorder.take_over(self._lock)
+
+    async def _compare_times(self, wait_ended: Signal) -> None:
+        """Warn once if the lock's holder runs at other times. That is no error: it also happens in a deployment."""
+        seconds = _COMPARE_S
+        while not (self._has_warned_of_times or await wait_ended.wait(seconds)):
+            seconds *= 2
+            with suppress(Error):
+                found = (await self._store.range(RangeRequest(key=self._name + SCHEDULE_RECORD))).kvs
+                record = decode_record(found[0].value) if found else None
+                if record and (await self._store.range(RangeRequest(key=key_of(self._name, record.lease)))).kvs:
+                    if record.times() != self._own_times:
+                        self._has_warned_of_times = True
+                        LOG.warning(_OTHER_TIMES, quoted(self._name), self._own_times, record.process, record.times())
+                    return
 
     def _note_success(self) -> None:
         self._store.outage.end()

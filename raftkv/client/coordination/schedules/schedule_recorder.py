@@ -28,6 +28,7 @@ from raftkv.protocol.schedule_records import (
     FAILED,
     HOLD_BACK_S,
     MAX_NAME_BYTES,
+    MISSED,
     SUCCEEDED,
     Run,
     ScheduleRecord,
@@ -44,6 +45,8 @@ _LOG: Final = logging.getLogger("raftkv.client.coordination.schedule_recorder")
 _WAIT_S: Final = 0.5
 """The longest time for which a schedule waits for a read or a write of its record."""
 _AFTER_REFUSAL_S: Final = 60
+_CHECK_S: Final = 30
+"""How often the writer checks whether a record that shows a failure has been deleted."""
 _SHORT_MESSAGE_BYTES: Final = 100
 """So much of a message usually fits into a record's padding."""
 _REFUSALS: Final = ("RESOURCE_EXHAUSTED", "PERMISSION_DENIED", "INVALID_ARGUMENT")
@@ -69,19 +72,32 @@ class ScheduleRecorder:
 
     async def take_over(self, lock: AsyncHolding) -> None:
         """Begin to record, after this process has acquired the lock. Call this before it writes a claim."""
+        own = self._record
+        if self._hold is not None and own.last_run is not None:  # else a predecessor's run would count as its own
+            own = self._hold.complete(own)
         self.close()
         self._has_run = False
         with suppress(Error):
             ticket = lock.holder()
             process = bounded(this_process().decode(errors="replace"), MAX_NAME_BYTES)
-            own_run = self._record.last_run
-            self._record = self._record._replace(process=process, lease=ticket.lease.id, last_run=None)
-            self._hold = _HoldWriter(self._store, self._name, ticket, self._record, own_run)
+            self._record = own._replace(process=process, lease=ticket.lease.id, last_run=None, success_duration=None)
+            self._hold = _HoldWriter(self._store, self._name, ticket, self._record, own)
             await self._hold.start().wait(_WAIT_S)
 
     def expect(self, next_due: float) -> None:
         """Record the next due time, in seconds since the epoch; 0 if nothing is scheduled."""
         self._update(self._record._replace(next_due=next_due))
+
+    def skip(self, first: float, last: float) -> None:
+        """Note that nobody has claimed the due times from `first` to `last`, and that none is made up. The next call of
+        `expect` records a missed run, if an earlier record has announced one of these times."""
+        record = self._record
+        for earlier in filter(None, (record, self._hold.predecessor if self._hold else None)):
+            run = earlier.last_run
+            # A due time that has passed during a run is skipped on purpose, since runs must not overlap.
+            overlaps = run is not None and run.began < earlier.next_due <= run.began + run.duration
+            if earlier.times() == record.times() and first <= earlier.next_due <= last and not overlaps:
+                self._record = record._replace(last_run=Run(earlier.next_due, FAILED, record.process, exception=MISSED))
 
     async def begin(self, next_due: float, max_wait: float = _WAIT_S) -> None:
         """Record that a run is about to begin. Wait briefly for the write, since the run may kill the process."""
@@ -115,6 +131,8 @@ class ScheduleRecorder:
         )
         is_change = record.last_run is None or record.last_run.outcome != run.outcome
         shows_run = self._hold is not None and self._hold.shows_run
+        if failure is None:
+            record = record._replace(success_duration=run.duration)
         self._update(record._replace(running_since=None, last_run=run), is_change or shows_run)
 
     async def flush(self) -> None:
@@ -143,15 +161,23 @@ class _HoldWriter:
     """Stores the latest submitted record on the background thread, during one hold of the lock."""
 
     def __init__(
-        self, store: RemoteStore, name: bytes, ticket: Ticket, definition: ScheduleRecord, own_run: Run | None
+        self, store: RemoteStore, name: bytes, ticket: Ticket, definition: ScheduleRecord, own: ScheduleRecord
     ) -> None:
-        """`own_run` is this process's last run during an earlier hold."""
+        """`own` is this process's record at the end of an earlier hold."""
         self._store = store
         self._name = name
         self._ticket = ticket
         self._definition = definition
-        self._earlier_run = own_run
+        self._earlier_run = own.last_run
         """The last run before this hold."""
+        self._earlier_success = own.last_success_duration()
+        self.predecessor: ScheduleRecord | None = None
+        """The record that the cluster had when this hold began."""
+        self._shown_failure: Run | None = None
+        """The last run in the cluster's record, unless it has succeeded."""
+        self._dismissed: Run | None = None
+        """A failure whose alert an operator has ended by deleting the record."""
+        self._check_at = 0.0
         self._has_read = False
         self._wanted: ScheduleRecord | None = None
         self._stored: ScheduleRecord | None = None
@@ -194,12 +220,20 @@ class _HoldWriter:
             attempted.set()
         return attempted
 
+    def complete(self, record: ScheduleRecord) -> ScheduleRecord:
+        """Add what is known of the runs before this hold, and leave out a dismissed failure."""
+        run = record.last_run or self._earlier_run
+        success = self._earlier_success if record.success_duration is None else record.success_duration
+        return record._replace(last_run=None if run == self._dismissed else run, success_duration=success)
+
     async def _keep_writing(self) -> None:
         while True:
             self._woken.clear()
             is_current = self._has_read and (self._wanted or self._first_record) == self._stored
-            if not self._urgent and (is_current or monotonic() < self._not_before):
-                await self._woken.wait(None if is_current else self._not_before - monotonic())
+            is_idle = is_current and self._shown_failure is None
+            seconds = (self._check_at if is_current else self._not_before) - monotonic()
+            if not self._urgent and (is_idle or seconds > 0):
+                await self._woken.wait(None if is_idle else seconds)
                 continue
             waiting = self._urgent[:]
             del self._urgent[: len(waiting)]
@@ -212,10 +246,12 @@ class _HoldWriter:
     async def _attempt(self) -> None:
         if self._ticket.is_void():
             return
+        self._check_at = monotonic() + _CHECK_S
         try:
             if not self._has_read:
                 await self._read_predecessor()
                 self._has_read = True
+            await self._notice_dismissal()
             if (record := self._wanted or self._first_record) is not None and record != self._stored:
                 await self._write(record)
                 if self._wanted is not None:
@@ -229,10 +265,22 @@ class _HoldWriter:
                 text = "raftkv: the schedule %s keeps running, but SCHEDULES will not show its runs: %s"
                 _LOG.warning(text, quoted(self._name), error)
 
+    async def _notice_dismissal(self) -> None:
+        """If a record that showed a failure has been deleted, have it written again without that failure. Without a
+        record, the schedule would never be overdue."""
+        failure = self._shown_failure
+        is_latest = failure is not None and failure == self.complete(self._wanted or self._definition).last_run
+        if is_latest and await self._read(self._name + SCHEDULE_RECORD) is None:
+            self._dismissed = failure
+            self._shown_failure = None
+            self._stored = None
+
     async def _read_predecessor(self) -> None:
         """Find the last run before this hold, and when `every` is due."""
         item = await self._read(self._name + SCHEDULE_RECORD)
         if item is not None and (stored := decode_record(item.value)) is not None:
+            self.predecessor = stored
+            self._earlier_success = stored.last_success_duration()
             claims = {
                 key: StoredClaim(claim.value, claim.mod_revision > item.mod_revision)
                 for key in claim_keys(self._name, stored)
@@ -243,6 +291,8 @@ class _HoldWriter:
             # If this process has lost the lock during a run, only it knows how that run has ended.
             if own is None or (run is not None and run.began > own.began):
                 self._earlier_run = None if has_later_run(self._name, stored, claims) else run
+            elif own.outcome == SUCCEEDED:
+                self._earlier_success = own.duration
         if self._definition.kind == EVERY and (marker := await self._read(self._name + SCHEDULE_MARK)) is not None:
             seconds = await self._store.time_to_live(marker.lease) if marker.lease else None
             self._first_record = self._definition._replace(next_due=time.time() + (seconds or 0))
@@ -251,8 +301,7 @@ class _HoldWriter:
         return next(iter((await self._store.range(rpc.RangeRequest(key=key))).kvs), None)
 
     async def _write(self, submitted: ScheduleRecord) -> None:
-        run = submitted.last_run or self._earlier_run
-        record = submitted._replace(written=time.time(), last_run=run)
+        record = self.complete(submitted)._replace(written=time.time())
         self._stored = None
         showed_run = self.shows_run
         self.shows_run = showed_run or record.running_since is not None
@@ -262,6 +311,7 @@ class _HoldWriter:
             self.shows_run = showed_run
             raise
         self._stored = submitted
+        self._shown_failure = record.last_run if record.last_run and record.last_run.outcome != SUCCEEDED else None
         self.shows_run = record.running_since is not None
 
     async def _put_what_fits(self, record: ScheduleRecord) -> None:

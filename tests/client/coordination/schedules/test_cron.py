@@ -15,7 +15,8 @@ import pytest
 from raftkv import AsyncClient, Client, NotApplied, OutcomeUnknown, Put, WrongType, WrongValue
 from raftkv.cli.commands.locks import locks
 from raftkv.client.coordination.holds.locks import AsyncLock
-from raftkv.client.coordination.schedules import cron
+from raftkv.client.coordination.schedules import cron, schedule_recorder
+from raftkv.protocol.schedule_records import MISSED
 from raftkv.testing import RaftCluster
 from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster, wait_until
@@ -116,6 +117,55 @@ def test_run_that_is_too_late_is_skipped_and_logged_once(process, caplog, grace,
     assert process(DUE + lateness + 1, DUE + DAY + 0.5, grace=grace) == [DUE + DAY + 0.5]
     [warning] = warnings(caplog)
     assert "skips the missed run of 2027-01-05 03:00:00+00:00;" in warning
+
+
+@pytest.fixture
+def last_run(client, name, clock, monkeypatch):
+    """Lets the record use the schedule's clock. Returns a function that reads its last run."""
+    monkeypatch.setattr(schedule_recorder, "time", clock)
+    monkeypatch.setattr(schedule_recorder, "now", clock.time)
+    monkeypatch.setattr(schedule_recorder, "_WAIT_S", 30)
+    return lambda: client.schedules(name)[0].last_run
+
+
+@pytest.mark.parametrize("restarts", [True, False], ids=["restarted", "suspended"])
+def test_skipped_run_is_reported_as_failed_until_a_run_succeeds(process, last_run, restarts):
+    late = DUE + DAY + 2 * HOUR
+    assert (process(DUE - 3) + process(late) if restarts else process(DUE - 3, late)) == []
+    missed = last_run()
+    assert (missed.outcome, missed.exception, missed.began.timestamp()) == ("failed", MISSED, DUE)
+    process(late + 1)
+    assert last_run() == missed
+    process(DUE + 2 * DAY)
+    assert last_run().outcome == "succeeded"
+
+
+@pytest.mark.parametrize("change", [{"expression": "0 4 * * *"}, {"timezone": "Etc/GMT+1"}], ids=str)
+def test_changed_schedule_has_missed_nothing(process, last_run, change):
+    process(DUE - 3)
+    process(DUE + DAY - HOUR, **change)
+    assert last_run() is None
+
+
+def test_run_whose_claim_has_expired_is_not_missed(process, last_run, client, name):
+    process(DUE - 3, DUE)
+    assert client.delete(f"{name}/20270105T030000Z/tick")
+    process(DUE + DAY - HOUR)
+    assert last_run().outcome == "succeeded"
+
+
+def test_stale_record_shows_no_missed_run(process, last_run, client, name):
+    process(DUE - 3)
+    stale = client.get(f"{name}/.schedule")
+    process(DUE, DUE + DAY)
+    client.set(f"{name}/.schedule", stale)  # as if a process of 1.8.0 had made these runs
+    process(DUE + 2 * DAY + 2 * HOUR)
+    assert last_run() is None
+
+
+def test_due_time_that_passes_during_a_run_is_not_missed(process, last_run, clock):
+    process(DUE - 3, DUE, function=lambda: setattr(clock, "now", DUE + DAY + 2 * HOUR))
+    assert last_run().outcome == "succeeded"
 
 
 def test_only_the_latest_of_several_missed_runs_is_made_up(process, caplog):

@@ -19,15 +19,17 @@ from raftkv import AsyncClient, Client, NotApplied
 from raftkv.cli.client import main
 from raftkv.cli.commands.locks import locks
 from raftkv.client.coordination.holds.locks import AsyncLock
-from raftkv.client.coordination.schedules import schedule_recorder
+from raftkv.client.coordination.schedules import schedule, schedule_recorder
 from raftkv.client.runtime.tasks import Signal
-from raftkv.protocol.schedule_records import ScheduleRecord
+from raftkv.doctor.diagnosis import diagnose
+from raftkv.protocol import schedule_records
+from raftkv.protocol.schedule_records import MISSED, Run, ScheduleRecord, decode_record
 from raftkv.testing import RaftCluster
 from tests.api.access.members import members_with_users
 from tests.support.long_tests import merge_test, slow_test
 from tests.support.processes import ROOT, Cluster, run, wait_until
 from tests.support.programs import run_main
-from tests.support.releases import BEFORE_STALLS, program_of
+from tests.support.releases import BEFORE_STALLS, LAST_RELEASE, program_of
 
 ME = f"{socket.gethostname()}, process {os.getpid()}"
 YEARLY = "0 0 1 1 *"
@@ -62,10 +64,10 @@ def fail():
 
 
 @contextmanager
-def running(schedule, *arguments, **options):
+def running(method, *arguments, **options):
     stop = threading.Event()
     with ThreadPoolExecutor() as threads:
-        done = threads.submit(schedule, *arguments, **options, stop=stop)
+        done = threads.submit(method, *arguments, **options, stop=stop)
         try:
             yield
         finally:
@@ -185,15 +187,12 @@ def test_frequent_schedule_holds_successes_back_but_not_a_change_or_the_last_one
     monkeypatch.setattr(schedule_recorder, "HOLD_BACK_S", 3600)
     stop, runs = threading.Event(), []
 
-    def outcome():
-        return getattr(getattr(status(client, name), "last_run", None), "outcome", None)
-
     def function():
         runs.append(datetime.now(timezone.utc))
         if len(runs) == 10:
             fail()
         if len(runs) == 11:
-            wait_until(lambda: outcome() == "failed", "the change", 30)
+            wait_until(lambda: outcome_of(client, name) == "failed", "the change", 30)
         if len(runs) == 20:
             stop.set()
 
@@ -219,6 +218,129 @@ async def test_cancelled_run_has_failed(addresses, name):
         async with client.lock(name):
             [found] = await client.schedules(name)
     assert (found.last_run.outcome, found.last_run.exception) == ("failed", "asyncio.exceptions.CancelledError")
+
+
+def outcome_of(client, name):
+    return getattr(getattr(status(client, name), "last_run", None), "outcome", None)
+
+
+@pytest.mark.parametrize("stops", [False, True], ids=["while it waits", "when it stops"])
+def test_deleted_failure_is_restored_once_without_the_failure(client, name, monkeypatch, stops):
+    monkeypatch.setattr(schedule_recorder, "_CHECK_S", 3600 if stops else 0.01)
+    with running(client.every, name, 3600, fail):
+        wait_until(lambda: outcome_of(client, name) == "failed", "the failure", 30)
+        due = status(client, name).next_due
+        client.delete(f"{name}/.schedule")
+        if not stops:
+            wait_until(lambda: status(client, name), "the record is back", 30)
+    restored = status(client, name)
+    assert (restored.state, restored.last_run, restored.next_due) == ("waiting", None, due)
+
+
+@pytest.mark.parametrize("function", [int, fail])
+def test_deleted_record_without_a_failure_stays_deleted(client, name, monkeypatch, function):
+    monkeypatch.setattr(schedule_recorder, "_CHECK_S", 0.01)
+    with running(client.every, name, 3600, function):
+        wait_until(lambda: outcome_of(client, name), "the outcome", 30)
+        if function is fail:
+            client.delete(f"{name}/.schedule")
+            wait_until(lambda: status(client, name), "the record is back", 30)
+        client.delete(f"{name}/.schedule")
+    assert status(client, name) is None
+
+
+def test_doctor_says_that_a_run_was_missed(client, name):
+    missed = Run(86400, "failed", ME, exception=MISSED)
+    client.set(f"{name}/.schedule", ScheduleRecord("cron", YEARLY, "UTC", last_run=missed).encode())
+    [found] = [each for each in diagnose(client).findings if name in each.problem]
+    assert found.name == "schedule_failed"
+    assert "was due at 1970-01-02 00:00:00 UTC, and was missed" in found.problem
+
+
+@pytest.mark.parametrize(
+    ("method", "times", "zone", "warnings"),
+    [
+        ("cron", "0 0 2 1 *", "UTC", 1),
+        ("cron", YEARLY, "Asia/Tokyo", 1),
+        ("every", 9, "", 1),
+        ("cron", YEARLY, "utc", 0),
+    ],
+)
+def test_standby_with_other_times_warns_once(client, name, monkeypatch, caplog, method, times, zone, warnings):
+    async def compare_times(*arguments):
+        await original(*arguments)
+        compared.set()
+
+    original, compared = schedule.Schedule._compare_times, threading.Event()
+    with running(client.cron, name, YEARLY, print):
+        wait_until(lambda: status(client, name), "the record", 30)
+        monkeypatch.setattr(schedule, "_COMPARE_S", 0.01)
+        monkeypatch.setattr(schedule.Schedule, "_compare_times", compare_times)
+        with running(getattr(client, method), name, times, print, **({"timezone": zone} if zone else {})):
+            assert compared.wait(30)
+    assert caplog.text.count(f"while {ME} runs it as cron '{YEARLY}' in UTC") == warnings
+
+
+def run_in_turn(client, name, *functions):
+    """Let one process after the other make a run."""
+    for function in functions:
+        client.delete(f"{name}/tick")
+        run_once(client, name, function)
+
+
+def test_record_keeps_the_duration_of_the_last_success_through_failures(client, name):
+    def stored():
+        return decode_record(client.get(f"{name}/.schedule"))
+
+    run_in_turn(client, name, fail)
+    assert stored().last_success_duration() is None
+    run_in_turn(client, name, lambda: client.set(f"{name}/work", ""))
+    duration = stored().last_run.duration
+    run_in_turn(client, name, fail, fail)
+    assert (stored().last_run.outcome, stored().last_success_duration()) == ("failed", duration)
+
+
+@slow_test
+@pytest.mark.parametrize(("earlier", "level"), [([fail], "notice"), ([int, fail], "warning")])
+def test_doctor_reports_a_run_once_it_is_too_long_and_still_passes(client, name, monkeypatch, earlier, level):
+    def levels():
+        return [each.level for each in diagnose(client).findings if each.name == "long_hold" and name in each.problem]
+
+    run_in_turn(client, name, *earlier)
+    client.delete(f"{name}/tick")
+    monkeypatch.setattr("raftkv.doctor.application_checks._LONG_MS", 0)
+    ended = threading.Event()
+    with running(client.every, name, 3600, ended.wait, ttl=2):
+        try:
+            wait_until(lambda: [row for row in locks(client, name.encode()) if row.state == "running"], "a report", 60)
+            assert levels() == []
+            monkeypatch.setattr(schedule_records, "_LONG_RUN_S", 0)
+            wait_until(levels, "the finding", 60)
+            assert levels() == [level]
+        finally:
+            ended.set()
+
+
+@slow_test
+def test_node_and_process_of_1_9_ignore_the_duration_of_the_last_success(tmp_path):
+    with Cluster(tmp_path / "cluster", 1) as cluster:
+        cluster.program = [str(node := program_of(LAST_RELEASE, tmp_path / "release"))]
+        cluster.start()
+        cluster.leader()
+        with Client(cluster.addresses) as client:
+            run_in_turn(client, "report", int, fail)
+            assert "success_duration" in json.loads(client.get("report/.schedule"))
+            failure = status(client, "report").last_run
+            assert failure.exception == "json.decoder.JSONDecodeError"
+            program = (
+                "import threading; from raftkv import Client\n"
+                f"client, stop = Client({cluster.addresses}), threading.Event()\n"
+                f"threading.Thread(target=lambda: client.cron('report', {YEARLY!r}, print, stop=stop)).start()\n"
+                "while client.schedules()[0].kind != 'cron': pass\n"
+                "stop.set()"
+            )
+            assert run([sys.executable, "-c", program], node.parent, 60).status == 0
+            assert (status(client, "report").kind, status(client, "report").last_run) == ("cron", failure)
 
 
 def fill(client, name):
