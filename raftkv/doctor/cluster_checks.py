@@ -275,7 +275,15 @@ def check_progress(view: ExaminedCluster) -> Iterator[Finding]:
     for member in view.responding:
         if member.is_stalled:
             continue
-        if view.leader and (behind := view.leader.reply.commit_index - member.reply.last_log_index) > _BEHIND:
+        if view.leader and view.leader.metric("raftkv_peer_cannot_catch_up", peer=member.id):
+            yield Finding.of(
+                "behind",
+                f"{member.name} cannot catch up at this rate of writes: the leader has dropped entries that it needed "
+                f"after its snapshot, so it gets another one{link_to(view, member)}",
+                "Write less until it has caught up, speed up its link or its disk, or give the leader more disk space.",
+                [member.id],
+            )
+        elif view.leader and (behind := view.leader.reply.commit_index - member.reply.last_log_index) > _BEHIND:
             yield Finding.of(
                 "behind",
                 f"{member.name} lacks {behind} entries of the log{link_to(view, member)}",

@@ -165,11 +165,14 @@ GENERAL: Final[Mapping[str, Row]] = {
     "behind": Row(
         WARNING,
         Exit.FAILS,
-        "A member's replication lag exceeds 1,000 log entries, or it needs over 2 seconds to apply the entries that "
-        "it has",
+        "A member's replication lag exceeds 1,000 log entries, it [cannot catch up](sizing.md#disk) at the present "
+        "rate of writes, or it needs over 2 seconds to apply the entries that it has",
     ),
     "damaged_file": Row(
-        WARNING, Exit.FAILS, "A member has found [damaged files](disk-faults.md#checks-of-state-and-files)"
+        WARNING,
+        Exit.FAILS,
+        "A member has found [damaged files](disk-faults.md#checks-of-state-and-files) in the last hour, or still keeps "
+        "such files",
     ),
     "disk_full": Row(WARNING, Exit.FAILS, "A member's disk is nearly full"),
     "member_too_small": Row(
@@ -194,7 +197,9 @@ GENERAL: Final[Mapping[str, Row]] = {
         WARNING, Exit.FAILS, "Heartbeat latency is higher than network distance, CPU load and disk latency explain"
     ),
     "leader_changes": Row(
-        WARNING, Exit.FAILS, "The leader changes often, not counting leadership transfers that you requested"
+        WARNING,
+        Exit.FAILS,
+        "The leader has changed five times or more in the last hour, not counting transfers that you requested",
     ),
     "plain": Row(WARNING, Exit.FAILS, "Other machines can connect without [TLS](tls.md)"),
     "open_members": Row(WARNING, Exit.FAILS, "Users have to log in, but members need no certificate"),
@@ -206,7 +211,7 @@ GENERAL: Final[Mapping[str, Row]] = {
         Exit.FAILS,
         "The members differ in [a setting that should match](settings.md#settings-that-should-match)",
     ),
-    "bug": Row(WARNING, Exit.FAILS, "A node has logged an unexpected exception"),
+    "bug": Row(WARNING, Exit.FAILS, "A node has logged an unexpected exception in the last hour"),
     "no_worker": Row(NOTICE, Exit.PASSES, "No worker has served a queue's waiting jobs for a minute"),
     "jobs_expired": Row(NOTICE, Exit.PASSES, "Jobs have expired in the last 15 minutes before a worker took them"),
     "job_returns": Row(NOTICE, Exit.PASSES, "A job has had five attempts or more"),

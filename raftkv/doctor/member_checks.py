@@ -9,14 +9,14 @@ from typing import Final
 from raftkv.doctor.finding_table import CRITICAL, WARNING
 from raftkv.doctor.remedies import with_command
 from raftkv.doctor.report import Finding, sentence
-from raftkv.doctor.view import ExaminedCluster
+from raftkv.doctor.view import ExaminedCluster, ExaminedMember
 from raftkv.protocol.cluster_ids import TWO_CLUSTERS_ADVICE
 from raftkv.protocol.platforms import PURE_PYTHON, PURE_PYTHON_ADVICE
 from raftkv.protocol.shortages import COPIES_ON_DISK, LOG_RESERVE_BYTES, describe_shortage, shortage_fix
 from raftkv.protocol.units import show_bytes
 
 _LEADER_CHANGES: Final = 5
-"""The lowest average number of leader changes per hour that is reported. A rolling restart may cause fewer."""
+"""The lowest number of leader changes per hour that is reported. A rolling restart may cause fewer."""
 _GIB: Final = 1 << 30
 
 
@@ -88,10 +88,10 @@ def check_stalls(view: ExaminedCluster) -> Iterator[Finding]:
 
 def check_files(view: ExaminedCluster) -> Iterator[Finding]:
     for member in view.responding:
-        if count := member.metric("raftkv_damaged_files_total"):
+        if count := member.recent_metric("raftkv_damaged_files_total"):
             yield Finding.of(
                 "damaged_file",
-                f"{member.name} has found damage in {count:.0f} of its files since its start",
+                f"{member.name} has found damage in {count:.0f} of its files {_period(member)}",
                 "The member rewrites these files from memory, and names them in its log. Check the disk, and replace "
                 "it if this recurs.",
                 [member.id],
@@ -152,28 +152,43 @@ def check_disk_space(view: ExaminedCluster) -> Iterator[Finding]:
 
 
 def check_leader_changes(view: ExaminedCluster) -> Iterator[Finding]:
-    """Report frequent leader changes, as counted by the member that has run for longest and so has seen the most."""
+    """Report frequent leader changes. The member that has run for longest has seen the most, so if that one reports
+    only totals, they are judged by their average."""
     started = [member for member in view.responding if member.metric("process_start_time_seconds")]
-    for member in sorted(started, key=lambda member: member.metric("process_start_time_seconds"))[:1]:
-        hours = (member.clocks[-1].time - member.metric("process_start_time_seconds")) / 3600
+    if not started:
+        return
+    oldest = min(started, key=lambda member: member.metric("process_start_time_seconds"))
+    # Requested transfers do not count. A member counts only those in which it has voted, so take the maximum.
+    if oldest.has_recent:
+        hours = 1.0
+        period = "the last hour"
+        reporting = [member for member in started if member.has_recent]
+        changes = max(each.recent_metric("etcd_server_leader_changes_seen_total") for each in reporting)
+        changes -= max(each.recent_metric("raftkv_operator_transfers_total") for each in reporting)
+    else:
+        hours = (oldest.clocks[-1].time - oldest.metric("process_start_time_seconds")) / 3600
         period = f"{hours:.0f} hours" if hours >= 2 else f"{max(60 * hours, 1):.0f} minutes"
-        changes = member.metric("etcd_server_leader_changes_seen_total") - 1  # its first leader is no change
-        # Requested transfers do not count. A member counts only those in which it has voted, so take the maximum.
+        changes = oldest.metric("etcd_server_leader_changes_seen_total") - 1  # its first leader is no change
         changes -= max(each.metric("raftkv_operator_transfers_total") for each in started)
-        if changes >= _LEADER_CHANGES * max(hours, 1):
-            yield Finding.of(
-                "leader_changes",
-                f"the leader has changed {changes:.0f} times within {period}",
-                "The usual cause is a disk, a machine or a network that stalls intermittently. Check the other "
-                "findings and the logs.",
-            )
+    if changes >= _LEADER_CHANGES * max(hours, 1):
+        yield Finding.of(
+            "leader_changes",
+            f"the leader has changed {changes:.0f} times within {period}",
+            "The usual cause is a disk, a machine or a network that stalls intermittently. Check the other findings "
+            "and the logs.",
+        )
+
+
+def _period(member: ExaminedMember) -> str:
+    """Name the period that the member's `recent` counts cover."""
+    return "in the last hour" if member.has_recent else "since its start"
 
 
 def check_bugs(view: ExaminedCluster) -> Iterator[Finding]:
     for member in view.responding:
-        if count := member.metric("raftkv_internal_errors_total"):
+        if count := member.recent_metric("raftkv_internal_errors_total"):
             advice = 'Report the bug with the log lines of this member that contain "a call has failed".'
-            problem = f"{member.name}: {count:.0f} calls have failed because of a bug"
+            problem = f"{member.name}: {count:.0f} calls have failed because of a bug {_period(member)}"
             yield Finding.of("bug", problem, advice, [member.id])
 
 

@@ -3,13 +3,16 @@
 A process that is short of CPU time also measures long syncs and long round trips. So these count as slow only beyond
 the member's scheduling delay. A member does not process heartbeats while it syncs, so a slow disk makes a link seem
 slow. Distance alone is no problem, and only appears among the figures.
+
+The durations are those of the last five minutes. The syncs of the last ten seconds are also judged by themselves, since
+a disk that has just become slow completes too few to stand out among the earlier ones.
 """
 
 from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 from raftkv.doctor.report import Finding
@@ -24,21 +27,27 @@ _MIN_DURATIONS: Final = 100
 single slow one would exceed 1%, so the threshold is 50%."""
 _FEW_DURATIONS: Final = 8
 """A histogram with fewer samples than this is not judged at all."""
+_FEW_LATEST: Final = 3
+"""The fewest syncs of the last ten seconds that are judged. They count as slow only if most of them are."""
 _STARVED_S: Final = 0.025
 """The scheduling delay above which a member may be short of CPU time. Shorter delays are usual on a busy machine."""
 _DISTANT_S: Final = 0.05
 
 
 class _Histogram:
-    def __init__(self, member: ExaminedMember, name: str, **labels: str) -> None:
+    def __init__(
+        self, member: ExaminedMember, name: str, samples: Mapping[str, float] | None = None, **labels: str
+    ) -> None:
+        """`samples` has the histogram. By default, these are the member's recent figures."""
         check_declared(name, labels)
+        samples = member.recent if samples is None else samples
         label = ",".join(f'{key}="{value}"' for key, value in sorted(labels.items()))
         pattern = re.compile(rf'{name}_bucket{{{label + "," if label else ""}le="([0-9.]+)"}}')
-        self._buckets = {float(le[1]): n for key, n in member.metrics.items() if (le := pattern.fullmatch(key))}
+        self._buckets = {float(le[1]): n for key, n in samples.items() if (le := pattern.fullmatch(key))}
         end = f"{{{label}}}" if label else ""
-        self.is_reported = f"{name}_count{end}" in member.metrics
-        self.count = member.metrics.get(f"{name}_count{end}", 0.0)
-        self.mean = member.metrics.get(f"{name}_sum{end}", 0.0) / max(self.count, 1)
+        self.is_reported = f"{name}_count{end}" in samples
+        self.count = samples.get(f"{name}_count{end}", 0.0)
+        self.mean = samples.get(f"{name}_sum{end}", 0.0) / max(self.count, 1)
         self.usual_limit = max((le for le in self._buckets if le <= member.setting("ELECTION_TIMEOUT") / 5), default=0)
 
     def quantile(self, share: float) -> float:
@@ -49,12 +58,29 @@ class _Histogram:
     def slow_part(self, allowance: float = 0.0) -> str:
         """Describe the durations that are longer than about a fifth of the election timeout, plus `allowance`. Returns
         an empty text if at most 1% are."""
+        if self.count < _FEW_DURATIONS:
+            return ""
+        return self._describe_slow(allowance, allowed_share=0.01 if self.count >= _MIN_DURATIONS else 0.5)
+
+    def slow_majority(self, allowance: float = 0.0) -> str:
+        """Like `slow_part`, but return an empty text unless most durations are long."""
+        return self._describe_slow(allowance, allowed_share=0.5) if self.count >= _FEW_LATEST else ""
+
+    def _describe_slow(self, allowance: float, allowed_share: float) -> str:
         limit = min((le for le in self._buckets if le >= self.usual_limit + allowance), default=0.0)
-        if self.count < _FEW_DURATIONS or not (limit and self.usual_limit):
+        if not (limit and self.usual_limit):
             return ""
         share = 1 - self._buckets[limit] / self.count
-        allowed = 0.01 if self.count >= _MIN_DURATIONS else 0.5
-        return f"more than {1000 * limit:g} ms for {100 * share:.0f}%" if round(share, 6) > allowed else ""
+        return f"more than {1000 * limit:g} ms for {100 * share:.0f}%" if round(share, 6) > allowed_share else ""
+
+
+def _latest_syncs(member: ExaminedMember) -> _Histogram:
+    return _Histogram(member, _SYNCS, member.reply.examination.latest)
+
+
+def _slow_syncs(member: ExaminedMember, allowance: float = 0.0) -> str:
+    """Describe the member's slow syncs, as `slow_part` does."""
+    return _latest_syncs(member).slow_majority(allowance) or _Histogram(member, _SYNCS).slow_part(allowance)
 
 
 def _stall_of(member: ExaminedMember) -> float:
@@ -70,7 +96,7 @@ def round_trip(member: ExaminedMember, peer: int) -> float:
 
 def _has_long_syncs(member: ExaminedMember) -> bool:
     syncs = _Histogram(member, _SYNCS)
-    return syncs.quantile(0.99) > syncs.usual_limit
+    return syncs.quantile(0.99) > syncs.usual_limit or bool(_latest_syncs(member).slow_majority())
 
 
 def _heartbeats(view: ExaminedCluster, member: ExaminedMember) -> tuple[str, str]:
@@ -96,9 +122,8 @@ def _is_starved(view: ExaminedCluster, member: ExaminedMember) -> bool:
     if not (stall := _stall_of(member)):
         return False
     delays = _Histogram(member, _DELAYS)
-    syncs = _Histogram(member, _SYNCS)
     peers = view.responding if member is view.leader else [member]
-    pairs = [(syncs.slow_part(), syncs.slow_part(stall)), *(_heartbeats(view, peer) for peer in peers)]
+    pairs = [(_slow_syncs(member), _slow_syncs(member, stall)), *(_heartbeats(view, peer) for peer in peers)]
     is_frequent = delays.count >= _MIN_DURATIONS and delays.quantile(0.9) > 2 * _STARVED_S
     return is_frequent or any(seems_slow and not is_slow for seems_slow, is_slow in pairs)
 
@@ -117,7 +142,7 @@ def check_processors(view: ExaminedCluster) -> Iterator[Finding]:
 
 def check_disk_speed(view: ExaminedCluster) -> Iterator[Finding]:
     for member in view.responding:
-        if slow := _Histogram(member, _SYNCS).slow_part(_stall_of(member)):
+        if slow := _slow_syncs(member, _stall_of(member)):
             yield Finding.of(
                 "slow_disk",
                 f"{member.name} has a slow disk: {slow} of its syncs",
@@ -165,7 +190,7 @@ def check_lease(view: ExaminedCluster) -> Iterator[Finding]:
 def slowness(view: ExaminedCluster, members: list[ExaminedMember]) -> str:
     """What is known to be slow about these members and the links between them; empty if nothing is."""
     parts = [f"{member.name} is short of CPU time" for member in members if _is_starved(view, member)]
-    parts += [f"{m.name} has a slow disk" for m in members if _Histogram(m, _SYNCS).slow_part(_stall_of(m))]
+    parts += [f"{m.name} has a slow disk" for m in members if _slow_syncs(m, _stall_of(m))]
     trip = max((round_trip(member, peer.id) for member in members for peer in members), default=0.0)
     return ", and ".join([*parts, *[f"a round trip takes {_ms(trip)}"] * (trip >= _DISTANT_S)])
 
@@ -179,7 +204,7 @@ def link_to(view: ExaminedCluster, member: ExaminedMember) -> str:
 
 def _link(member: ExaminedMember, peer: int) -> str:
     trip = round_trip(member, peer)
-    rate = member.metric("raftkv_peer_send_rate_bytes_per_second", peer=peer)
+    rate = member.recent_metric("raftkv_peer_send_rate_bytes_per_second", peer=peer)
     return ", ".join([f"round trip {_ms(trip)}"] * bool(trip) + [f"{_number(8e-6 * rate)} Mbit/s"] * bool(rate))
 
 
@@ -190,8 +215,15 @@ def figures(view: ExaminedCluster) -> Iterator[str]:
     """
     for member in view.responding:
         if links := [f"to {peer.id}: {link}" for peer in view.responding if (link := _link(member, peer.id))]:
-            sync = "stalled" if member.is_stalled else _ms(_Histogram(member, _SYNCS).mean)
-            yield "; ".join([f"member {member.id}: sync {sync}", *links])
+            yield "; ".join([f"member {member.id}: sync {_sync_time(member)}", *links])
+
+
+def _sync_time(member: ExaminedMember) -> str:
+    if member.is_stalled:
+        return "stalled"
+    latest = _latest_syncs(member)
+    syncs = latest if latest.count >= _FEW_LATEST else _Histogram(member, _SYNCS)
+    return _ms(syncs.mean) if syncs.count else "idle"
 
 
 def _ms(seconds: float) -> str:

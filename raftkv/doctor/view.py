@@ -80,8 +80,12 @@ class ExaminedMember:
         """The value of a metric, or `default` if the member does not report it. Raises LookupError if the metric is not
         declared with these labels: otherwise a misspelled name would look like a healthy member."""
         check_declared(name, labels)
-        listed = ",".join(f'{label}="{value}"' for label, value in sorted(labels.items()))
-        return self.metrics.get(f"{name}{{{listed}}}" if labels else name, default)
+        return self.metrics.get(_sample_key(name, labels), default)
+
+    def recent_metric(self, name: str, /, **labels: object) -> float:
+        """Like `metric`, for `recent`."""
+        check_declared(name, labels)
+        return self.recent.get(_sample_key(name, labels), 0.0)
 
     def labelled(self, name: str, label: str) -> dict[str, float]:
         """Return the nonzero values of a metric by the value of `label`. Raises LookupError like `metric`."""
@@ -110,6 +114,17 @@ class ExaminedMember:
         return self.reply.examination.metrics
 
     @property
+    def has_recent(self) -> bool:
+        """Whether the member reports recent figures. Members up to 1.9.0 do not."""
+        return bool(self.reply.examination.recent)
+
+    @property
+    def recent(self) -> Mapping[str, float]:
+        """The durations of the last five minutes, and the counts of the last hour (`Examination.recent`). For a member
+        that does not report them, its totals since its start."""
+        return self.reply.examination.recent or self.metrics
+
+    @property
     def settings(self) -> Mapping[str, str]:
         """The numeric and boolean settings that differ from their defaults."""
         return self.reply.examination.settings
@@ -119,6 +134,11 @@ class ExaminedMember:
         from raftkv.config import NodeConfig  # imported here, so that other commands start faster
 
         return float(self.settings.get(key) or getattr(NodeConfig(), key.lower()))
+
+
+def _sample_key(name: str, labels: Mapping[str, object]) -> str:
+    listed = ",".join(f'{label}="{value}"' for label, value in sorted(labels.items()))
+    return f"{name}{{{listed}}}" if labels else name
 
 
 @dataclass(frozen=True, slots=True)

@@ -130,6 +130,13 @@ def of_followers(raft: Raft, senders: Mapping[int, PeerSender], is_hung: bool) -
     )
 
 
+def of_catching_up(raft: Raft, snapshots: Snapshots) -> Metric:
+    role = raft.role
+    peers = sorted([*role.progress]) if isinstance(role, Leader) else []
+    outrun = {labels(peer=peer): int(snapshots.kept_log.is_outrun(peer)) for peer in peers}
+    return metric("raftkv_peer_cannot_catch_up", outrun)
+
+
 def of_replication_stalls(raft: Raft, now: float) -> Iterator[Metric]:
     role = raft.role
     known = sorted([*role.progress.items()]) if isinstance(role, Leader) else []
@@ -175,6 +182,13 @@ def of_links(
         "raftkv_peer_send_rate_bytes_per_second",
         {labels(peer=id): round(rate) for id, peer in peers if (rate := peer.link.rate) is not None},
     )
+
+
+def recent_rates(senders: Mapping[int, PeerSender], now: float) -> dict[str, float]:
+    """Return the rates of the links that have carried large requests lately, with keys as on the page /metrics."""
+    links = {id: peer.link for id, peer in senders.items() if now < peer.link.rate_expires_at}
+    rates = {labels(peer=id): round(link.rate or 0) for id, link in links.items()}
+    return values([metric("raftkv_peer_send_rate_bytes_per_second", rates)])
 
 
 def of_clients(listener: Listener, refused: Mapping[StatusCode, int]) -> Iterator[Metric]:

@@ -20,7 +20,7 @@ from raftkv.node.disk_monitor import DiskMonitor
 from raftkv.node.fitting.fitting import Fitting
 from raftkv.node.founding import Founding
 from raftkv.node.ports import correct_port
-from raftkv.node.recent import Histograms, RecentCounts
+from raftkv.node.recent import LATEST_S, RECENT_S, Histograms, RecentCounts
 from raftkv.peers.registry import PeerRegistry
 from raftkv.peers.snapshot_sender import SnapshotSenders
 from raftkv.protocol.packages import OF_NODE, describe_fallbacks
@@ -99,6 +99,7 @@ class Monitor:
             measurements.of_transfers(raft),
             measurements.of_failover(raft, self.now()),
             *measurements.of_followers(raft, senders, self.disk.is_hung),
+            measurements.of_catching_up(raft, self.replica.snapshots),
             *measurements.of_replication_stalls(raft, self.now()),
             *measurements.of_links(senders, self.snapshots, self.peer_calls, raft.id, id_format),
             *measurements.of_clients(self.listener, self.apis.native.context.refused),
@@ -112,6 +113,9 @@ class Monitor:
         metrics = self.apis.metrics.collect()
         mode = self.founding.mode
         found = measurements.examine(self.config, self.listener, self.replica.machine, metrics, self.now())
+        found.latest.update(self.recent.durations(LATEST_S))
+        found.recent.update(self.recent.durations(RECENT_S) | self.recent.events())
+        found.recent.update(measurements.recent_rates(self.peers.senders_in_use, self.now()))
         found.two_clusters.extend(self.founding.identity.errors)
         # The text has paths, which need not be valid UTF-8.
         found.missing_packages = describe_fallbacks(*OF_NODE).encode(errors="replace").decode()

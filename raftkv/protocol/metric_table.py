@@ -233,6 +233,12 @@ TOPICS: Final[Mapping[str, Mapping[str, Row]]] = {
             "its disk.",
             labels="peer",
         ),
+        "raftkv_peer_cannot_catch_up": Row(
+            GAUGE,
+            "On the leader: 1 if the other member needs another snapshot, because the leader could not keep the "
+            "entries after the last one for long enough; else 0.",
+            labels="peer",
+        ),
         "raftkv_replication_stalled": Row(
             GAUGE, "1 if the leader's entries do not arrive at a majority, although its heartbeats do; else 0."
         ),

@@ -755,7 +755,7 @@ class ViewRequest(_message.Message):
     def __init__(self, run: _Optional[str] = ..., after: _Optional[int] = ...) -> None: ...
 
 class Examination(_message.Message):
-    __slots__ = ("metrics", "time_us", "steady_us", "settings", "other_settings", "is_open", "has_client_tls", "has_member_tls", "has_users", "two_clusters", "ignored_force", "awaits_users", "deployment", "missing_packages")
+    __slots__ = ("metrics", "time_us", "steady_us", "settings", "other_settings", "is_open", "has_client_tls", "has_member_tls", "has_users", "two_clusters", "ignored_force", "awaits_users", "deployment", "missing_packages", "recent", "latest")
     class MetricsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -777,6 +777,20 @@ class Examination(_message.Message):
         key: str
         value: str
         def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    class RecentEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: float
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[float] = ...) -> None: ...
+    class LatestEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: float
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[float] = ...) -> None: ...
     METRICS_FIELD_NUMBER: _ClassVar[int]
     TIME_US_FIELD_NUMBER: _ClassVar[int]
     STEADY_US_FIELD_NUMBER: _ClassVar[int]
@@ -791,6 +805,8 @@ class Examination(_message.Message):
     AWAITS_USERS_FIELD_NUMBER: _ClassVar[int]
     DEPLOYMENT_FIELD_NUMBER: _ClassVar[int]
     MISSING_PACKAGES_FIELD_NUMBER: _ClassVar[int]
+    RECENT_FIELD_NUMBER: _ClassVar[int]
+    LATEST_FIELD_NUMBER: _ClassVar[int]
     metrics: _containers.ScalarMap[str, float]
     time_us: int
     steady_us: int
@@ -805,7 +821,9 @@ class Examination(_message.Message):
     awaits_users: bool
     deployment: Deployment
     missing_packages: str
-    def __init__(self, metrics: _Optional[_Mapping[str, float]] = ..., time_us: _Optional[int] = ..., steady_us: _Optional[int] = ..., settings: _Optional[_Mapping[str, str]] = ..., other_settings: _Optional[_Mapping[str, str]] = ..., is_open: bool = ..., has_client_tls: bool = ..., has_member_tls: bool = ..., has_users: bool = ..., two_clusters: _Optional[_Iterable[str]] = ..., ignored_force: _Optional[str] = ..., awaits_users: bool = ..., deployment: _Optional[_Union[Deployment, _Mapping]] = ..., missing_packages: _Optional[str] = ...) -> None: ...
+    recent: _containers.ScalarMap[str, float]
+    latest: _containers.ScalarMap[str, float]
+    def __init__(self, metrics: _Optional[_Mapping[str, float]] = ..., time_us: _Optional[int] = ..., steady_us: _Optional[int] = ..., settings: _Optional[_Mapping[str, str]] = ..., other_settings: _Optional[_Mapping[str, str]] = ..., is_open: bool = ..., has_client_tls: bool = ..., has_member_tls: bool = ..., has_users: bool = ..., two_clusters: _Optional[_Iterable[str]] = ..., ignored_force: _Optional[str] = ..., awaits_users: bool = ..., deployment: _Optional[_Union[Deployment, _Mapping]] = ..., missing_packages: _Optional[str] = ..., recent: _Optional[_Mapping[str, float]] = ..., latest: _Optional[_Mapping[str, float]] = ...) -> None: ...
 
 class Deployment(_message.Message):
     __slots__ = ("may_found", "has_member_port", "requires_certificates", "member_address", "correct_port", "memory_bytes", "backup_time", "is_in_container", "derived_settings")
