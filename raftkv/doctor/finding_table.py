@@ -168,6 +168,11 @@ GENERAL: Final[Mapping[str, Row]] = {
         "A member's replication lag exceeds 1,000 log entries, it [cannot catch up](sizing.md#disk) at the present "
         "rate of writes, or it needs over 2 seconds to apply the entries that it has",
     ),
+    "directory_deleted": Row(
+        CRITICAL,
+        Exit.FAILS,
+        "A member's [data directory was deleted](disk-faults.md#a-deleted-directory), so its writes are not durable",
+    ),
     "damaged_file": Row(
         WARNING,
         Exit.FAILS,

@@ -14,6 +14,7 @@ from raftkv.protocol.cluster_ids import TWO_CLUSTERS_ADVICE
 from raftkv.protocol.platforms import PURE_PYTHON, PURE_PYTHON_ADVICE
 from raftkv.protocol.shortages import COPIES_ON_DISK, LOG_RESERVE_BYTES, describe_shortage, shortage_fix
 from raftkv.protocol.units import show_bytes
+from raftkv.storage.interface import DIRECTORY_DELETED, DIRECTORY_DELETED_ADVICE
 
 _LEADER_CHANGES: Final = 5
 """The lowest number of leader changes per hour that is reported. A rolling restart may cause fewer."""
@@ -88,6 +89,9 @@ def check_stalls(view: ExaminedCluster) -> Iterator[Finding]:
 
 def check_files(view: ExaminedCluster) -> Iterator[Finding]:
     for member in view.responding:
+        if member.metric("raftkv_data_directory_deleted"):
+            advice = sentence(DIRECTORY_DELETED_ADVICE)
+            yield Finding.of("directory_deleted", f"{member.name} {DIRECTORY_DELETED}", advice, [member.id])
         if count := member.recent_metric("raftkv_damaged_files_total"):
             yield Finding.of(
                 "damaged_file",

@@ -46,7 +46,11 @@ def of_rounds(delays: RoundDelays, commits: CommitTimes) -> Iterator[Metric]:
 
 
 def of_space(storage: LogStorage) -> Iterator[Metric]:
-    """Yield the metrics of the disk space. Blocks while the file system hangs. Raises OSError."""
+    """Yield the metrics of the data directory. Blocks while the file system hangs. Raises OSError."""
+    is_deleted = storage.is_deleted()
+    yield metric("raftkv_data_directory_deleted", int(is_deleted))
+    if is_deleted:
+        return
     free, size = storage.space()
     yield metric("raftkv_disk_free_bytes", free)
     yield metric("raftkv_disk_size_bytes", size)

@@ -312,6 +312,9 @@ TOPICS: Final[Mapping[str, Mapping[str, Row]]] = {
         ),
         "raftkv_damaged_files_total": Row(COUNTER, "Files that this member has found damaged while it ran."),
         "raftkv_damaged_folders": Row(GAUGE, "The number of damaged-* folders in the data directory."),
+        "raftkv_data_directory_deleted": Row(
+            GAUGE, "1 if the data directory was deleted while the member ran, else 0."
+        ),
     },
     "Queues and locks": {
         "raftkv_expired_jobs_total": Row(COUNTER, "Jobs that expired before a worker took them."),

@@ -426,3 +426,20 @@ def test_ssh_is_suggested_only_if_it_was_not_given(tmp_path, options):
     done = run_main(command.main, "--profile", tmp_path / "c/admin", "--timeout", "0.1", *options)
     assert b"start the nodes" in done.errors
     assert (b"add --ssh" in done.errors) == (not options)
+
+
+@slow_test
+def test_node_that_waits_for_init_stops_when_its_disk_is_mounted_and_leaves_it_untouched(cluster, init):
+    with_shop(cluster, init)
+    cluster.kill()
+    disks = {node: node.data_dir.rename(node.data_dir.with_name(f"disk-{node.id}")) for node in cluster.nodes}
+    before = [{path.name: path.read_bytes() for path in disk.iterdir()} for disk in disks.values()]
+    cluster.start()
+    for node, disk in disks.items():
+        node.data_dir.rename(disk.with_name(f"hidden-{node.id}"))
+        disk.rename(node.data_dir)
+    wait_until(lambda: not any(node.is_running for node in cluster.nodes), "all nodes stop")
+    assert [node.exit_status for node in cluster.nodes] == [1, 1, 1]
+    assert [{path.name: path.read_bytes() for path in node.data_dir.iterdir()} for node in disks] == before
+    cluster.start()
+    check_shop(cluster)
