@@ -50,15 +50,16 @@ def recording(story: Story, violation: Violation | None) -> dict[str, Any] | Non
         frames.append([number, number, changes, events, [_traffic(message)] if message else []])
         shown = states
         shown_details = details
+    # The page shows an event in several places. Only its banner adds the rule, which may be long.
+    mistake, separator, rule = conclusion(violation).partition("\nRule: ") if violation else ("", "", "")
     if violation:
-        # The list of events shows only the text. The banner above it adds the rule.
-        mistake, _, rule = conclusion(violation).partition("\nRule: ")
-        frames[-1][3].append([0, "violation", 0, 0, {"text": mistake, "rule": rule and f"Rule: {rule}"}])
+        frames[-1][3].append([0, "violation", 0, 0, {"text": mistake}])
     title = f"A story of the lab, stage {story.stage}: {story.stage_name()}"
     timing = "Each step" if story.program.is_part2 else "The lab has no clock, so each step"
     return {
         "title": title,
         "is_untimed": True,
+        "rule": separator + rule,
         "plan": f"Node 1 is S1, and so on. {timing} is shown for a second.",
         "trace": "\n".join(each.text for each in scenes),
         "entries": entries,

@@ -103,7 +103,7 @@
   document.getElementById("replay").append(
     element("details", {}, element("summary", {}, recording.title ?? `Seed ${recording.seed}`), element("p", {}, recording.plan)),
     violation
-      ? element("p", { class: "violation" }, `${violation.details.text} ${violation.details.rule ?? ""} `, element("button", { type: "button", onclick: () => goToEvent(violation) }, "Go to the violation"))
+      ? element("p", { class: "violation" }, `${violation.details.text} ${recording.rule ?? ""} `, element("button", { type: "button", onclick: () => goToEvent(violation) }, "Go to the violation"))
       : "",
     element("div", { class: "scrubber" }, player.label, element("div", { class: "track" }, overview(), player.slider)),
     player.bar,
