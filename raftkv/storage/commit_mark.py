@@ -15,7 +15,7 @@ from typing import Final
 
 from raftkv.protocol.checksum import crc32c
 from raftkv.raft.types import ORIGIN, LogPosition
-from raftkv.storage.disk import Disk, disk_error, has_lost_name, read_file, replace_file, restore_file
+from raftkv.storage.disk import Disk, disk_error, disk_errors, has_lost_name, read_file, replace_file
 
 _POSITION: Final = struct.Struct("<QQ")
 _CHECKSUM: Final = struct.Struct("<I")
@@ -52,7 +52,10 @@ class CommitMark:
         return has_lost_name(self._disk, self.path, self._file.inode)
 
     def restore_file(self) -> None:
-        self._file = restore_file(self._disk, self.path, self._file)
+        lost = self._file
+        with disk_errors(self.path):
+            self._file = replace_file(self._disk, self.path, lost.read(0, lost.size()))
+            lost.close()
 
     def close(self) -> None:
         self._file.close()

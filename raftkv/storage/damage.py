@@ -177,10 +177,9 @@ class DamagedFiles:
         """Replace the files that were deleted, and yield the path of each with a text as that of `_replace`."""
         if self._lock.has_lost_file():
             self._lock.renew()  # first, since nothing else keeps a second node out
-            if not self._lock.is_deleted():
-                yield self._directory.path_of(LOCK), "has made and locked it again"
-        if self._lock.is_deleted():
-            return
+            if self._lock.has_lost_file():
+                return  # the directory is deleted, or a later check tries again. A stop would lose the open files
+            yield self._directory.path_of(LOCK), "has made and locked it again"
         self._refuse_other_identity()
         if self._log.has_lost_last_segment():
             path = self._log.path(self._log.last_segment)
@@ -237,7 +236,8 @@ class DamagedFiles:
         return intact
 
     def _set_aside(self, paths: list[str]) -> None:
-        names = [name for name in map(os.path.basename, paths) if name in self._directory.names()]
+        # A listing would fail for lack of descriptors, and stop the member before it has saved all deleted files.
+        names = [os.path.basename(path) for path in paths if not has_lost_name(self._disk, path)]
         if names:
             set_aside(self._disk, self._directory.path, names)
 

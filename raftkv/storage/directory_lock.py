@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 from typing import Final
 
@@ -38,15 +39,16 @@ class DirectoryLock:
         # The count of links would not tell: on overlayfs and macOS, that of a deleted directory need not be 0.
         try:
             return self._refuses_files or (self.has_moved() and not self.disk.names(self.path))
-        except OSError as error:
-            return isinstance(error, FileNotFoundError)
+        except OSError:  # a listing also fails for lack of descriptors, but this needs none
+            return has_lost_name(self.disk, self._file)
 
     def has_lost_file(self) -> bool:
         """Whether the file `lock` was deleted or replaced, so that it keeps no other process out."""
         return has_lost_name(self.disk, self._file, self._lock.inode)
 
     def renew(self) -> None:
-        """Make the lost file `lock` again, and lock it, unless the directory is deleted. Raises StorageError."""
+        """Make the lost file `lock` again, and lock it, unless the directory is deleted or no descriptor is free.
+        Raises StorageError."""
         try:
             lock = self.disk.lock(self._file)
         except FileNotFoundError:
@@ -55,7 +57,8 @@ class DirectoryLock:
             problem = f"{self._file}: was deleted, and another process has locked the directory since"
             raise StorageError(problem, "give each node a directory of its own") from None
         except OSError as error:
-            raise disk_error(error, self._file) from error
+            if error.errno not in (errno.EMFILE, errno.ENFILE):
+                raise disk_error(error, self._file) from error
         else:
             self._lock.release()
             self._lock = lock

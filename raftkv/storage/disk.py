@@ -557,11 +557,3 @@ def has_lost_name(disk: Disk, path: str, inode: Callable[[], object] | None = No
 def has_moved(disk: Disk, directory: str, opened: Disk) -> bool:
     """Whether the path leads to another directory than when `disk.open_directory` returned `opened`, or to none."""
     return has_lost_name(disk, directory, lambda: opened.inode(directory))
-
-
-def restore_file(disk: Disk, path: str, lost: File) -> File:
-    """Copy an open file that has lost its name to that path, like `replace_file`, and close it."""
-    with disk_errors(path):
-        restored = replace_file(disk, path, lost.read(0, lost.size()))
-        lost.close()
-    return restored

@@ -25,22 +25,13 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import closing
 from dataclasses import replace
 from time import perf_counter
 from typing import Final
 
 from raftkv.raft.types import ORIGIN, Entry, EntryKind, LogPosition
-from raftkv.storage.disk import (
-    READ_BYTES,
-    Disk,
-    File,
-    disk_error,
-    disk_errors,
-    has_lost_name,
-    read_file,
-    replace_file,
-    restore_file,
-)
+from raftkv.storage.disk import READ_BYTES, Disk, File, disk_error, disk_errors, has_lost_name, read_file, replace_file
 from raftkv.storage.durations import Durations
 from raftkv.storage.interface import Damaged, StorageError
 from raftkv.storage.log_index import EntryLocation, LogIndex
@@ -331,7 +322,14 @@ class SegmentedLog:
     def restore_last_segment(self) -> None:
         """Write the lost last segment again. It can still be read, since it is open."""
         assert self._writer is not None, "the log is not open"
-        self._writer = restore_file(self._disk, self.path(self.last_segment), self._writer)
+        path = self.path(self.last_segment)
+        # The disk may be full. So the copy has only the least padding, and the lost file's space is freed first.
+        with disk_errors(path), closing(self._writer) as lost:
+            self._writer = None
+            data = lost.read(0, self._end + FRAME_BYTES)
+        self._writer = replace_file(self._disk, path, data)
+        self._filled = self._end
+        self._file_size = len(data)
 
     # Dropping segments
 

@@ -108,6 +108,10 @@ def empty(directory):
         path.unlink()
 
 
+def lack_descriptors(disk, path):
+    raise OSError(errno.EMFILE, "Too many open files")
+
+
 def contents(directory):
     return {path.name: path.read_bytes() for path in directory.iterdir()}
 
@@ -177,11 +181,7 @@ def test_files_that_become_obsolete_during_the_check_are_not_damaged(make):
 
 def test_error_that_says_nothing_about_the_file_is_no_damage(make, monkeypatch):
     member = make()
-
-    def refuse(disk, path):
-        raise OSError(errno.EMFILE, "Too many open files")
-
-    monkeypatch.setattr(OsDisk, "open", refuse)
+    monkeypatch.setattr(OsDisk, "open", lack_descriptors)
     member.check_files()
     assert member.storage.damage.count == 0
 
@@ -406,6 +406,26 @@ def test_deleted_directory_is_not_made_again_and_no_check_stops_its_member(make,
     member.check_files()
     assert member.notes == []
     assert not member.directory.exists() or not contents(member.directory)
+
+
+def test_deleted_directory_is_not_taken_for_a_moved_one_while_no_descriptor_is_free(make, monkeypatch):
+    member = make()
+    shutil.rmtree(member.directory)
+    monkeypatch.setattr(OsDisk, "names", lack_descriptors)
+    assert member.storage.is_deleted()
+
+
+def test_deleted_files_are_saved_without_a_listing_once_a_descriptor_is_free(make, monkeypatch):
+    member = make()
+    empty(member.directory)
+    with monkeypatch.context() as without_listing:
+        without_listing.setattr(OsDisk, "names", lack_descriptors)
+        with monkeypatch.context() as without_lock:
+            without_lock.setattr(OsDisk, "lock", lack_descriptors)
+            member.look_for_lost_files()
+        assert contents(member.directory) == {}
+        member.look_for_lost_files()
+    member.assert_restart_loses_nothing()
 
 
 def test_hard_links_of_a_backup_are_no_loss_and_keep_their_content(make, tmp_path):

@@ -101,3 +101,21 @@ def test_directory_that_was_marked_as_diverged_is_refused_after_a_power_cut(disk
     disk.lose_power()
     with pytest.raises(DivergedDirectory, match=r"^/node: its state differs; it may hold the only copy"):
         refuse_diverged(DIRECTORY, disk)
+
+
+def test_deleted_last_segment_is_saved_again_in_the_space_that_it_frees(disk):
+    storage = open_storage(disk, segment_bytes=10_000, fill_bytes=256)
+    append(storage, entries(1, 3))
+    path = f"{DIRECTORY}/log-1"
+    freed = disk.used_bytes(path) + 100  # a real disk frees whole blocks
+    disk.delete(path)
+    disk.capacity_bytes = 1 << 20
+    disk.capacity_bytes -= disk.space(DIRECTORY)[0] - freed
+    disk.operations.clear()
+    storage.damage.report_lost_files()
+    storage.damage.confirm()
+    changes = [operation for operation, _ in disk.operations if operation in ("close", "create")]
+    assert changes[0] == "close", "a real disk frees a deleted file's space only then"
+    disk.capacity_bytes = None
+    append(storage, entries(4, 4))
+    assert reopen_storage(disk).last_index() == 4
