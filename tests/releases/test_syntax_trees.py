@@ -13,6 +13,7 @@ from tests.support.releases import LAST_RELEASE, ROOT, program_of
 
 HARMLESS = {
     "state/activity.py: Activity.__init__": "adds a measured time, which only decides when a member saves a snapshot",
+    "state/quotas/admission.py: _reserve": "calls reserve_for_results, which has the same expression",
 }
 """The definitions that differ from the last release's, each with one line on why no replica can diverge, such as
 `"state/sorting.py: is_unsorted": "only decides when the keys are sorted"`. If you change a listed one again, check its
