@@ -103,6 +103,7 @@ def _special_seeds() -> str:
         (plan.WRITE_PAUSES_FROM, plan.WRITE_PAUSES_EVERY, "leaders that hold writes after a sync"),
         (plan.SMALL_MACHINES_FROM, plan.SMALL_MACHINES_EVERY, "changing limits, and other effects of small machines"),
         (plan.WRONG_MTU_FROM, plan.WRONG_MTU_EVERY, "links that lose large packets"),
+        (plan.FIREWALLS_FROM, plan.FIREWALLS_EVERY, "firewalls that block connections to a member"),
     ]
     lines = (f"  --first {first:<4} --every {every:<2}  {what}" for first, every, what in rows)
     return "\n".join(["what only some seeds have:", *lines])

@@ -18,6 +18,8 @@ from tests.simulation.fault_context import FaultContext
 from tests.simulation.lagging_followers import leave_followers_behind
 from tests.simulation.member import Trap
 from tests.simulation.membership_changes import Operator
+from tests.simulation.network import Firewall
+from tests.simulation.new_connections import NewConnections
 from tests.simulation.old_disks import return_old_disk
 from tests.simulation.plan import INJECTED, OF_DIRECTORIES, Fault
 from tests.simulation.readded_members import readd_members
@@ -52,6 +54,8 @@ class FaultInjector:
         self._faults = [fault for fault in INJECTED if context.plan.has(fault)]
         if context.plan.has(Fault.NEW_LEADER):
             checks.elected = self._trouble_new_leader
+        if context.plan.has(Fault.FIREWALL):
+            NewConnections(context)
 
     def begin(self) -> None:
         """Begin to inject faults."""
@@ -178,6 +182,20 @@ class FaultInjector:
         self._network.set_mtu(sources, targets, mtu)
         context.keep_quiet(steps * self._rng.random())
         context.in_steps(steps, self._network.set_mtu, sources, targets, math.inf)
+
+    def _raise_firewall(self) -> None:
+        """Block connections to a member, or new ones to all, mostly for longer than a leader tolerates."""
+        context = self._context
+        victim = [context.victim().name]
+        members, firewall = self._rng.choice(
+            [(victim, Firewall.STATEFUL), (victim, Firewall.STATELESS)] * 2
+            + [(self._network.members, Firewall.STATEFUL)]
+        )
+        steps = self._rng.choice([5, 20, 20, 40])
+        context.say(Fault.FIREWALL, f"blocks {firewall.value} at {members}")
+        self._network.set_firewalls(members, firewall)
+        context.keep_quiet(steps * self._rng.random())
+        context.in_steps(steps, self._network.set_firewalls, members, None)
 
     def _change_membership(self) -> None:
         self._operator.inject()
@@ -313,6 +331,7 @@ _ACTIONS: dict[Fault, Callable[[FaultInjector], None]] = {
     Fault.CRASH_ALL: FaultInjector._crash_all,
     Fault.CRASH_TWICE: FaultInjector._crash_twice,
     Fault.WRONG_MTU: FaultInjector._lower_mtu,
+    Fault.FIREWALL: FaultInjector._raise_firewall,
     Fault.MEMBERSHIP: FaultInjector._change_membership,
     Fault.READDED_MEMBERS: FaultInjector._lose_disks,
     Fault.OLD_DISK: FaultInjector._return,

@@ -1,8 +1,9 @@
 """Liveness mode, as in TigerBeetle's simulator: an intact majority has to serve while all else stays broken for ever.
 
 At a random moment after the first write, a smallest majority with intact disks becomes the *core*. Its faults end. Each
-other member stays down, paused or half connected, or loses its large packets. A leader then has to emerge, to stay, and
-to serve all clients, unless an `Excuse` applies. That leader may be a half connected member that still has a quorum.
+other member stays down, paused or half connected, loses its large packets, or is behind a firewall. A leader then has
+to emerge, to stay, and to serve all clients, unless an `Excuse` applies. That leader may be a half connected member
+that still has a quorum.
 
 Some runs have a rolling upgrade first, after which the leader must accept the new version's operations. In half of the
 runs the members have priorities (priorities.py), and odd seeds add a cluster in which a member has a backlog
@@ -19,6 +20,7 @@ from raftkv.raft.types import NO_INCARNATION
 from tests.simulation.backlogs import BacklogSimulation
 from tests.simulation.clients import all_done
 from tests.simulation.member import Member, State
+from tests.simulation.network import Firewall
 from tests.simulation.observed_members import incarnation_of, is_majority
 from tests.simulation.plan import Fault, Plan, draw
 from tests.simulation.priorities import check_settling, with_priorities
@@ -155,6 +157,9 @@ class LivenessSimulation(Simulation):
         if self.plan.has(Fault.WRONG_MTU) and rng.random() < 0.8:
             fate = "behind a wrong MTU"
             self.network.set_mtu([member.name], self.network.members, self._context.draw_mtu())
+        if self.plan.has(Fault.FIREWALL) and rng.random() < 0.8:
+            fate = "behind a firewall"
+            self.network.set_firewalls([member.name], rng.choice([*Firewall]))
         self.world.tell("faults", f"{member.name} stays {fate}")
         self.world.count("liveness", f"members that stay {fate}")
         if fate == "down":
@@ -174,7 +179,7 @@ class LivenessSimulation(Simulation):
         world, step = self.world, self.plan.step
         term, since, is_finishing = 0, world.now, False
         deadline = world.now + REST_STEPS * step * (6 if self.plan.lasting else 2)
-        if self.plan.has(Fault.WRONG_MTU):
+        if self.plan.has(Fault.WRONG_MTU) or self.plan.has(Fault.FIREWALL):
             deadline += _STALL_STEPS * step
         while world.now < deadline and self._aftermath is None:
             world.run(world.now + step)

@@ -2,7 +2,7 @@
 
 There is a link for each *direction* of each pair of endpoints. Packets can be dropped, delayed, duplicated and
 reordered. A link can be cut, or clogged: then packets pile up, and arrive when it is unclogged. It can also lose only
-large packets. Old messages between members are kept, so that they can be replayed much later.
+large packets, or end at a firewall. Old messages between members are kept, so that they can be replayed much later.
 
 The sender may learn that a packet was lost, as from a failed call, or not, as when only the reply is lost. Clients'
 calls are lost or late, but never duplicated or replayed, since the transport prevents that.
@@ -13,9 +13,10 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
+from enum import Enum
 from typing import Any
 
-from raftkv.raft.messages import AppendEntries
+from raftkv.raft.messages import AppendEntries, Request
 from raftkv.raft.types import payload_bytes
 from tests.simulation.calls import describe
 from tests.simulation.plan import Fault, Plan
@@ -27,6 +28,13 @@ Packet = Any
 
 _REPLAYED = 24
 """How many consecutive old packets are considered for a replay."""
+
+
+class Firewall(Enum):
+    """What a member's firewall blocks. The replies to the member's own requests always pass."""
+
+    STATEFUL = "clients and new connections"
+    STATELESS = "clients and all requests"
 
 
 @dataclass(slots=True)
@@ -70,6 +78,8 @@ class Network:
         """By endpoint: takes (source, packet); returns False if the endpoint is down."""
         self.lost: dict[str, Callable[[str, Packet], None]] = {}
         """By endpoint: is told of a packet of its own that was lost."""
+        self.firewalls: dict[str, Firewall] = {}
+        """By member."""
         self.links = {
             (source, target): Link(source, target, source in members and target in members)
             for source in self.endpoints
@@ -100,6 +110,8 @@ class Network:
             link.past.append(packet)
         if link.is_cut:
             self._lose(link, packet, "cut")
+        elif target in self.firewalls and self._is_blocked(link, packet):
+            self._lose(link, packet, "firewall")
         elif link.mtu < math.inf and _data_bytes(packet) > link.mtu:
             self._lose(link, packet, "too large")
         elif link.is_clogged:
@@ -112,6 +124,10 @@ class Network:
             if link.duplicate and rng.random() < link.duplicate:
                 self._world.count("faults", Fault.DUPLICATE.value)
                 self._deliver(link, packet, delay)
+
+    def _is_blocked(self, link: Link, packet: Packet) -> bool:
+        is_request = isinstance(getattr(packet, "request", packet), Request) or isinstance(packet, ToFollower)
+        return not link.between_members or (is_request and self.firewalls[link.target] is Firewall.STATELESS)
 
     def _deliver(self, link: Link, packet: Packet, delay: float) -> None:
         dice = self._rng.random
@@ -148,7 +164,13 @@ class Network:
             world.after(self._plan.step * self._rng.random(), self.lost[link.source], link.target, packet)
 
     def connects(self, caller: str, target: str) -> bool:
-        """Whether a call and its response would get through now."""
+        """Whether a call on a new connection, and its response, would get through now."""
+        return target not in self.firewalls and self.carries(caller, target)
+
+    def carries(self, caller: str, target: str) -> bool:
+        """The same for an established connection."""
+        if self.firewalls.get(target) is Firewall.STATELESS:
+            return False
         links = self.links.get((caller, target)), self.links.get((target, caller))
         return all(link is not None and not link.is_cut and not link.is_clogged for link in links)
 
@@ -169,6 +191,13 @@ class Network:
         for (source, target), link in self.links.items():
             if source in sources and target in targets:
                 link.mtu = mtu
+
+    def set_firewalls(self, members: Collection[str], firewall: Firewall | None) -> None:
+        for member in members:
+            if firewall is None:
+                self.firewalls.pop(member, None)
+            else:
+                self.firewalls[member] = firewall
 
     def clog(self, link: Link) -> None:
         """Hold all packets in this direction back."""
@@ -203,6 +232,7 @@ class Network:
     def calm(self) -> None:
         """End all faults for good."""
         self.heal()
+        self.firewalls.clear()
         for link in self.links.values():
             link.drop = link.duplicate = link.slow = 0.0
             link.mtu = math.inf

@@ -53,6 +53,7 @@ class Fault(Enum):
     OLD_DISK = "old disk of a replaced member"
     STOP_HINT = "false hint that a leader has stopped"
     WRONG_MTU = "lose large packets"
+    FIREWALL = "block connections to a member"
     # These hit a minority, and nobody undoes them
     WIPE = "lost directory"
     ROLLBACK = "directory put back to an older copy"
@@ -70,7 +71,7 @@ INJECTED = tuple(fault for fault in Fault if fault not in (*OF_MESSAGES, *OF_DIR
 OF_SNAPSHOTS = (Fault.CRASH_IN_SAVE, Fault.LAGGING_FOLLOWER)
 """Drawn together with the snapshots, by a generator of their own."""
 _OF_LIVES = (Fault.MEMBERSHIP, Fault.READDED_MEMBERS, Fault.OLD_DISK)
-_BY_SEED = (Fault.STOP_HINT, Fault.WRONG_MTU)
+_BY_SEED = (Fault.STOP_HINT, Fault.WRONG_MTU, Fault.FIREWALL)
 _DRAWN = tuple(fault for fault in Fault if fault not in (*OF_SNAPSHOTS, *_OF_LIVES, *OF_DIRECTORIES, *_BY_SEED))
 
 
@@ -102,6 +103,8 @@ SMALL_MACHINES_EVERY, SMALL_MACHINES_FROM = 5, 1028
 """Likewise for members that are short of memory and disk space (small_machines.py)."""
 WRONG_MTU_EVERY, WRONG_MTU_FROM = 13, 2_000_100
 """Likewise for links that lose large packets, and deliver heartbeats."""
+FIREWALLS_EVERY, FIREWALLS_FROM = 13, 2_013_106
+"""Likewise for members that nobody can connect to, while their own connections work."""
 VIOLATED_DRIFT: Final = 0.4
 """By what fraction a clock may run too fast or too slow if `Plan.drift_violated`."""
 BATCHING_FROM: Final = 2_000_000
@@ -265,18 +268,20 @@ def draw(seed: int, has_users: bool = True) -> Plan:
     if seed >= SMALL_MACHINES_FROM and (seed - SMALL_MACHINES_FROM) % SMALL_MACHINES_EVERY == 0:
         plan = replace(plan, has_small_machines=True)
     if seed >= WRONG_MTU_FROM and (seed - WRONG_MTU_FROM) % WRONG_MTU_EVERY == 0:
-        plan = _with_wrong_mtu(plan, random.Random(f"{seed}/mtu"))
+        plan = _with_stalls(plan, Fault.WRONG_MTU, random.Random(f"{seed}/mtu"))
+    if seed >= FIREWALLS_FROM and (seed - FIREWALLS_FROM) % FIREWALLS_EVERY == 0:
+        plan = _with_stalls(plan, Fault.FIREWALL, random.Random(f"{seed}/firewalls"))
     has_hints = seed >= STOP_HINTS_FROM and seed % STOP_HINTS_EVERY == 0
     return replace(plan, faults=plan.faults | {Fault.STOP_HINT}) if has_hints else plan
 
 
-def _with_wrong_mtu(plan: Plan, rng: random.Random) -> Plan:
+def _with_stalls(plan: Plan, fault: Fault, rng: random.Random) -> Plan:
     """A stall takes ten election timeouts, and not ten seconds. In half of the runs little else happens, since most
     other faults would depose the leader first."""
     others = plan.faults if rng.random() < 0.5 else plan.faults & {*OF_MESSAGES, *OF_SNAPSHOTS, Fault.MEMBERSHIP}
     return replace(
         plan,
-        faults=others | {Fault.WRONG_MTU},
+        faults=others | {fault},
         fault_seconds=max(plan.fault_seconds, 60 * plan.step),
         configs={member: replace(config, stall_timeout=0.0) for member, config in plan.configs.items()},
     )

@@ -13,11 +13,12 @@ from dataclasses import dataclass, field
 from tests.simulation import founding
 from tests.simulation.calls import READ_INDEX, WITH_LOCK, WITHOUT_LOCK
 from tests.simulation.disk import Boundary
-from tests.simulation.plan import WRONG_MTU_FROM, Fault
+from tests.simulation.plan import FIREWALLS_FROM, WRONG_MTU_FROM, Fault
 from tests.simulation.simulation import Report
 
 ENOUGH_SEEDS = 1_000
 """From so many runs on, every kind of fault must have happened."""
+_FIRST_SEEDS = {Fault.WRONG_MTU: WRONG_MTU_FROM, Fault.FIREWALL: FIREWALLS_FROM}
 
 _TABLES = (
     "elections",
@@ -137,8 +138,8 @@ class Summary:
     counts: Counter[tuple[str, str]] = field(default_factory=Counter)
     violations: list[Report] = field(default_factory=list)
     is_liveness: bool = False
-    high_runs: int = 0
-    """The runs with seeds that are high enough to have a wrong MTU."""
+    high_runs: Counter[Fault] = field(default_factory=Counter)
+    """For each fault of `_FIRST_SEEDS`, the runs with seeds that are high enough to have it."""
 
     @property
     def _expected(self) -> Mapping[str, Iterable[str]]:
@@ -147,7 +148,7 @@ class Summary:
     def add(self, report: Report) -> None:
         """Add the counts of a run."""
         self.runs += 1
-        self.high_runs += report.seed >= WRONG_MTU_FROM
+        self.high_runs.update(fault for fault, first in _FIRST_SEEDS.items() if report.seed >= first)
         self.events += report.events
         self.virtual_seconds += report.seconds
         self.cpu_seconds += report.cpu_seconds
@@ -160,8 +161,8 @@ class Summary:
         if self.runs < ENOUGH_SEEDS:
             return []
         expected = [(table, row) for table, rows in self._expected.items() for row in rows]
-        excused = ("faults", Fault.WRONG_MTU.value) if self.high_runs < ENOUGH_SEEDS else None
-        return [": ".join(each) for each in expected if not self.counts[each] and each != excused]
+        excused = [("faults", fault.value) for fault in _FIRST_SEEDS if self.high_runs[fault] < ENOUGH_SEEDS]
+        return [": ".join(each) for each in expected if not self.counts[each] and each not in excused]
 
     @property
     def is_well(self) -> bool:
