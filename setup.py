@@ -27,9 +27,9 @@ GROUPS = {
         peers/snapshot_protocol peers/snapshot_receiver raft/configuration raft/configuration_change raft/core
         raft/invariants raft/log raft/member raft/messages raft/reads raft/replication raft/tracker/lease
         raft/tracker/backlog raft/tracker/own_delays raft/tracker/progress raft/tracker/quorum
-        raft/tracker/delivery raft/tracker/disk_speed raft/tracker/quorum_first raft/tracker/timeout
-        raft/types replica/commit_times replica/inputs replica/intake replica/replica replica/snapshots
-        storage/commit_mark storage/durations storage/entry_cache storage/interface storage/log_index
+        raft/tracker/delivery raft/tracker/disk_speed raft/tracker/new_connections raft/tracker/quorum_first
+        raft/tracker/timeout raft/types replica/commit_times replica/inputs replica/intake replica/replica
+        replica/snapshots storage/commit_mark storage/durations storage/entry_cache storage/interface storage/log_index
         storage/segment_format storage/segmented_log storage/storage
     """,
     "raftkv._state": """

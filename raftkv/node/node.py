@@ -39,6 +39,7 @@ from raftkv.node.member_addresses import MemberAddresses
 from raftkv.node.message_log import MessageLog
 from raftkv.node.monitor import Monitor
 from raftkv.node.outbox import Outbox, connector, wall_clocks
+from raftkv.node.own_name import OwnName
 from raftkv.node.ports import own_profile
 from raftkv.node.replica_lock import ReplicaLock
 from raftkv.node.rounds import Rounds, StoppedRounds
@@ -50,6 +51,7 @@ from raftkv.peers.snapshot_protocol import IncomingSnapshot
 from raftkv.peers.snapshot_receiver import SnapshotReceiver
 from raftkv.peers.snapshot_sender import SnapshotSenders
 from raftkv.protocol import clock
+from raftkv.protocol.endpoints import split_list
 from raftkv.raft.stalls import WarningNote
 from raftkv.raft.types import Configuration
 from raftkv.replica.inputs import Input, LocalQuery, Wake
@@ -262,7 +264,10 @@ class NodeRuntime:
         self.server.start()
         self.server.directory.introduce([*self.host.membership.addresses.values(), *self._founding.mode.others])
         self._founding.start()
-        parts: list[Periodic] = [self._fitting, self.apis, self._founding, self._monitor.recent, self.server]
+        identity = self._storage.identity
+        listens_at = split_list(self._config.listen) or [identity.address or identity.members[identity.member_id]]
+        own_name = OwnName(self._replica.raft, listens_at, self._listener.hosts)
+        parts: list[Periodic] = [self._fitting, self.apis, self._founding, self._monitor.recent, self.server, own_name]
         Ticks(
             parts, self.server.ticker, self._storage, self._disk, self._replica, self._listener, self.lock.delegate
         ).start()
