@@ -42,9 +42,11 @@ def connections_of(id):
 
 class RoutedCluster(Cluster):
     """Node 1 leads at first. `options` may have "grpcio", "tls", "large" for values of HUGE_BYTES, and "mixed" for
-    followers of 1.8.0."""
+    followers of `old_release`."""
 
-    def __init__(self, directory, options):
+    old_release = BEFORE_STALLS
+
+    def __init__(self, directory, options, host_of=host):
         settings = {"SNAPSHOT_LOG_BYTES": 1 << 20, "KEPT_LOG_BYTES": 1, "MAX_VALUE_BYTES": 1 << 20}
         self._http_port = 7001
         if "grpcio" in options:
@@ -55,12 +57,12 @@ class RoutedCluster(Cluster):
             settings |= {"MAX_VALUE_BYTES": HUGE_BYTES, "MAX_BATCH_BYTES": 3 * HUGE_BYTES, "ELECTION_TIMEOUT": 1}
         if "tls" in options:
             authority = Authority(directory)
-            own = authority.issue("node", tuple(map(host, IDS)))
+            own = authority.issue("node", tuple({*map(host, IDS), *map(host_of, IDS)}))
             settings |= {"TLS_CERT": own.cert, "TLS_KEY": own.key, "TLS_CA": authority.ca}
-        super().__init__(directory, settings=settings, addresses=[f"{host(id)}:7001" for id in IDS])
+        super().__init__(directory, settings=settings, addresses=[f"{host_of(id)}:7001" for id in IDS])
         self.ca = settings.get("TLS_CA")
         self.launcher = lambda node: ["ip", "netns", "exec", f"n{node.id}"]
-        self._script = program_of(BEFORE_STALLS, directory / "release") if "mixed" in options else None
+        self._script = program_of(self.old_release, directory / "release") if "mixed" in options else None
 
     def start_node(self, id):
         script = [self._script] if self._script and id != 1 else []

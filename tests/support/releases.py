@@ -12,6 +12,8 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 LAST_RELEASE = "b52fb100ecce"
+BEFORE_CONNECTION_CHECKS = "b52fb100ecce"
+"""1.9.0, whose followers do not check whether they can connect to their leader."""
 BEFORE_STALLS = "a37963288847"
 """1.8.0, whose followers do not report that they are busy. It lacks the records of schedules, and allows a larger
 store on some small machines."""
