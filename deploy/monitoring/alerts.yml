@@ -40,8 +40,19 @@ groups:
             Requests to this member fail. If the alert fires for all members, the cluster has lost its quorum. If it
             fires only for this member, check the member's network and log.
 
-      # A leader reports this after ten seconds without progress, unless it steps down. The window bridges the gaps
-      # while one leader after the other tries.
+      # The followers report this too, since Prometheus may not reach the leader either. A leader that can hand over
+      # does so instead.
+      - alert: RaftkvLeaderUnreachable
+        expr: max by (job) (raftkv_leader_unreachable{job=~"raftkv.*"}) == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }}: the members cannot open new connections to the leader"
+          description: >-
+            Clients probably cannot either, and no other member can take over. Check the firewalls, and whether the
+            members' host names resolve. See "Nobody can connect to the leader" in the manual.
+
+      # A leader reports this after ten seconds without progress, for only a moment if it then steps down. The window
+      # bridges the gaps while one leader after the other tries.
       - alert: RaftkvReplicationStalled
         expr: max by (job) (max_over_time(raftkv_replication_stalled{job=~"raftkv.*"}[1m])) == 1
         labels: { severity: critical }

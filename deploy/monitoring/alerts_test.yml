@@ -203,6 +203,20 @@ tests:
         eval_time: 5m
         exp_samples: []
 
+  # Nobody can connect to the leader. Only a follower is scraped.
+  - interval: 15s
+    input_series:
+      - series: 'raftkv_leader_unreachable{job="raftkv",instance="2"}'
+        values: '0x7 1x7 0x7'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{alertname="RaftkvLeaderUnreachable"}', value: 1 }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples: []
+
   # Entries do not arrive at one member.
   - interval: 15s
     input_series:

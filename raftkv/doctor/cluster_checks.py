@@ -122,9 +122,10 @@ def check_reach(view: ExaminedCluster) -> Iterator[Finding]:
         problem = f"this program can't reach {_names(view.silent)}, but a member reports that member {leader.id} leads"
         advice = (
             "Run DOCTOR on a machine that can reach the leader. If the leader has only just failed, repeat the "
-            "command. "
+            "command. Otherwise check the leader's firewall, and whether its host name resolves."
         )
-        advice += sentence(NO_RELAY.reason)
+        if not all(member.reply.HasField("reachability") for member in view.responding):
+            advice += f" {sentence(NO_RELAY.reason)}"
         yield Finding.of("out_of_reach", problem, fix or advice, [member.id for member in view.silent])
     elif hidden or relayed:
         facts = [f"reaches the leader, {member.name}, only through {member.relayed_by}" for member in relayed]

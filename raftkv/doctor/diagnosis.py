@@ -49,6 +49,7 @@ CHECKS: Final[tuple[Callable[[ExaminedCluster], Iterable[Finding]], ...]] = (
     cluster_checks.check_addresses,
     member_checks.check_stalls,
     replication_checks.check_replication,
+    replication_checks.check_new_connections,
     cluster_checks.check_leader,
     member_checks.check_force_flags,
     member_checks.check_states,

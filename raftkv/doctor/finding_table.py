@@ -65,6 +65,12 @@ GENERAL: Final[Mapping[str, Row]] = {
         other_level="a warning while a majority receives them, and for an hour after a leader has stepped down for "
         "this reason",
     ),
+    "leader_unreachable": Row(
+        CRITICAL,
+        Exit.FAILS,
+        "The members [cannot connect to the leader](troubleshooting.md#nobody-can-connect-to-the-leader), and no other "
+        "member can take over",
+    ),
     "lease_wait": Row(CRITICAL, Exit.FAILS, "A new leader is waiting for the previous leader's lease to expire"),
     "state_differs": Row(
         CRITICAL,

@@ -1,4 +1,4 @@
-"""Reports entries that do not arrive although heartbeats do (raftkv/raft/stalls.py)."""
+"""Reports what fails although the leader's heartbeats arrive (stalls.py and reachability.py in raftkv/raft)."""
 
 from __future__ import annotations
 
@@ -40,3 +40,21 @@ def check_replication(view: ExaminedCluster) -> Iterator[Finding]:
                 f"arrive, although its heartbeats did; {_CAUSE}"
             )
             yield Finding.of("replication_stalled", problem, _ADVICE, [member.id], level=WARNING)
+
+
+def check_new_connections(view: ExaminedCluster) -> Iterator[Finding]:
+    """Report a leader to which the members cannot connect. This program probably can't either, so followers tell."""
+    for member in view.responding:
+        if member.metric("raftkv_leader_unreachable"):
+            leader_id = member.reply.leader_id
+            where = "".join(f" at {each.address}" for each in member.reply.members if each.id == leader_id)
+            problem = (
+                f"the members cannot open new connections to the leader, member {leader_id}{where}, although its "
+                "heartbeats arrive, and no other member can take over"
+            )
+            advice = (
+                "Check the firewalls, and whether the members' host names resolve on all their machines. Start the "
+                'members that are down. See "Nobody can connect to the leader" in the manual.'
+            )
+            yield Finding.of("leader_unreachable", problem, advice, [leader_id])
+            return

@@ -18,7 +18,7 @@ from raftkv.node.checks_thread import ChecksThread
 from raftkv.peers.cluster_identity import ClusterIdentity
 from raftkv.peers.sender import PeerSender
 from raftkv.peers.snapshot_sender import SnapshotSenders
-from raftkv.raft import stalls
+from raftkv.raft import reachability, stalls
 from raftkv.raft.core import Raft
 from raftkv.raft.member import Leader
 from raftkv.raft.messages import Stall
@@ -149,7 +149,9 @@ def of_replication_stalls(raft: Raft, now: float) -> Iterator[Metric]:
         "raftkv_peer_replication_stalled",
         {labels(peer=peer): int(progress.delivery.is_stalled) for peer, progress in known},
     )
-    yield metric("raftkv_resigned_after_stall", int(now < raft.stall_resignation.until))
+    resignation = raft.stall_resignation
+    yield metric("raftkv_resigned_after_stall", int(resignation.cause is Stall.QUORUM and now < resignation.until))
+    yield metric("raftkv_leader_unreachable", int(reachability.is_leader_unreachable(raft)))
 
 
 def of_links(

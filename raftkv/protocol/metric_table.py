@@ -251,6 +251,10 @@ TOPICS: Final[Mapping[str, Mapping[str, Row]]] = {
         "raftkv_resigned_after_stall": Row(
             GAUGE, "1 for an hour after this member has stepped down because its entries did not arrive; else 0."
         ),
+        "raftkv_leader_unreachable": Row(
+            GAUGE,
+            "1 if the members cannot open new connections to the leader, and no other member can take over; else 0.",
+        ),
         "etcd_network_active_peers": Row(
             GAUGE, "1 if this member is connected to the other one, else 0.", labels="Local Remote"
         ),

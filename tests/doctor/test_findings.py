@@ -122,6 +122,21 @@ def test_follower_reports_a_stalled_leader_that_does_not_respond_to_doctor():
     assert ("critical", "replication_stalled", [1]) in findings(seen)
 
 
+def test_followers_report_a_leader_that_nobody_can_connect_to():
+    one, two, three = cluster()
+    for follower in two, three:
+        follower.reply.reachability.SetInParent()
+        follower.reply.examination.metrics["raftkv_leader_unreachable"] = 1
+    seen = [silent(one), two, three]
+    assert findings(seen) == [("critical", "leader_unreachable", [1]), ("warning", "out_of_reach", [1])]
+    text = report_on(ExaminedCluster(seen)).text()
+    assert f"member 1 at {one.address}" in text
+    assert "firewall" in text
+    assert "1.2.0" not in text
+    two.reply.ClearField("reachability")
+    assert "1.2.0" in report_on(ExaminedCluster(seen)).text()
+
+
 def test_no_member_responds():
     seen = [ExaminedMember(0, "10.0.0.1:50051", failure=CONNECTION_REFUSED)]
     assert findings(seen) == [("critical", "no_majority", [])]
