@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import sys
 
-# Import this module first: it loads cli/startup.py, which handles Ctrl-C during the other imports.
+# Import this module first: it handles Ctrl-C during the other imports.
+from raftkv.cli.startup import end_imports
 from raftkv.cli.tools import TOOLS, run_tool
 
 TYPE_CHECKING = False
@@ -25,9 +26,11 @@ def main(argv: Sequence[str] | None = None) -> int:
 
             words = with_tool_first(words)
     if words and words[0].lower() in TOOLS:
+        end_imports()
         return run_tool(words[0].lower(), words[1:])
     from raftkv.cli.client import main as client
 
+    end_imports()
     return client(words)
 
 

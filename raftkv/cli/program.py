@@ -8,7 +8,6 @@ from collections.abc import Callable
 
 from raftkv.cli.arguments import WrongUsage
 from raftkv.cli.startup import INTERRUPTED, give_up_output, leave_ctrl_c
-from raftkv.config import ConfigError
 from raftkv.protocol.addresses import AddressError
 
 
@@ -18,6 +17,8 @@ class Failed(Exception):
 
 def exit_status(program: str, work: Callable[[], int]) -> int:
     """Return the result of `work`; or 1 if it has failed, 2 for wrong arguments or settings, 130 after Ctrl-C."""
+    from raftkv.config import ConfigError  # here, because the client needs only `Failed`
+
     try:
         leave_ctrl_c()
         return work()

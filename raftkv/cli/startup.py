@@ -37,6 +37,9 @@ SCRIPTS: Final = [os.path.join(ROOT, name) for name in ("client.py", "raft_node.
 ADMIN: Final = os.path.join(ROOT, "raftkv", "admin.py")
 MAIN: Final = os.path.join(ROOT, "raftkv", "__main__.py")
 INSTALLED_COMMANDS: Final = ("raftkv", "raftkv-node", "raftkv-etcd")
+_USUAL_THRESHOLDS: Final = gc.get_threshold()
+_WHILE_IMPORTING: Final = 200_000
+"""The garbage collector's first threshold while a program imports its modules, which leaves little garbage."""
 
 
 def signals(*names: str) -> tuple[int, ...]:
@@ -178,6 +181,14 @@ def _discard_output() -> None:
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
+def end_imports() -> None:
+    """Collect garbage as usual from now on, but leave out what exists already. Otherwise a short command would spend a
+    fifth of its time on collecting the modules when it exits. Does nothing in other programs than ours."""
+    if gc.get_threshold()[0] == _WHILE_IMPORTING:
+        gc.freeze()
+        gc.set_threshold(*_USUAL_THRESHOLDS)
+
+
 def prepare(program: str) -> None:
     """Set up the handling of errors and signals for the program at this path, if it belongs to this package."""
     # On Windows, an installed command is an .exe archive, and `program` is the path of the `__main__.py` inside it.
@@ -191,8 +202,8 @@ def prepare(program: str) -> None:
     is_node = name in ("raft_node.py", "raftkv-node", "raftkv-etcd")
     if name == "raftkv-etcd":
         require_posix()
-    if is_node:
-        gc.set_threshold(200_000)  # imports leave little garbage; a node that has started sets its own threshold
+    if is_node or name in ("raftkv", "client.py", "__main__.py"):
+        gc.set_threshold(_WHILE_IMPORTING)  # until `end_imports`; a node that has started sets its own threshold
     for number in STOP_SIGNALS if is_node else signals("SIGINT"):
         # A signal that the shell has set to be ignored stays ignored.
         if signal.getsignal(number) in (signal.SIG_DFL, signal.default_int_handler):

@@ -133,3 +133,22 @@ def test_dump_reports_errors_as_raftkv(tmp_path, capsys):
 
 def test_command_without_options_does_not_take_two_dashes_for_a_key():
     assert split_freely(["MGET", "k", "--", "--profile", "p"])[1] == []
+
+
+REPORT_COLLECTOR = """
+import atexit, gc, runpy, sys
+usual = gc.get_threshold()
+atexit.register(lambda: print(gc.isenabled(), gc.get_threshold() == usual, gc.get_freeze_count() > 0))
+del sys.argv[0]
+runpy.run_path(sys.argv[0], run_name="__main__")
+"""
+
+
+@slow_test
+@pytest.mark.parametrize(
+    "words", ["raftkv/__main__.py", "raftkv/__main__.py HELP GET", "raftkv/__main__.py cert --help", "client.py"]
+)
+def test_commands_and_tools_collect_their_garbage_but_not_the_imported_modules(words):
+    """Without a command, the client reads its standard input, as at the prompt."""
+    finished = run([sys.executable, "-c", REPORT_COLLECTOR, *words.split()], ROOT, 120, "HELP\n")
+    assert finished.stdout.splitlines()[-1] == "True True True"
