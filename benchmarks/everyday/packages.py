@@ -12,7 +12,17 @@ from pathlib import Path
 
 from benchmarks.everyday.disks import delayed_syncs
 from benchmarks.everyday.load import Turn, cell
-from benchmarks.everyday.processes import APP, BACKLOGS, PAUSES_S, RAFTKV, ROWS, measure, start_callers
+from benchmarks.everyday.processes import (
+    APP,
+    ASYNC_ROWS,
+    BACKLOGS,
+    CONTENDED,
+    PAUSES_S,
+    RAFTKV,
+    ROWS,
+    measure,
+    start_callers,
+)
 from benchmarks.everyday.production import start_cluster
 
 
@@ -31,7 +41,7 @@ def compare(
         )
         print(f"\n| a second, {processes} processes, {sync_ms} ms added to each sync | {packages[0]} / {packages[1]} |")
         print("|---|---:|")
-        for row in filter(is_chosen, [*ROWS, *PAUSES_S, *BACKLOGS]):
+        for row in filter(is_chosen, [*ROWS, CONTENDED, *ASYNC_ROWS, *PAUSES_S, *BACKLOGS]):
             turns: list[Turn] = [measure(each, RAFTKV, row, seconds) for each in (first, second, second, first) * runs]
             print(f"| {row} | {cell(turns)} |", flush=True)
             failed += sum(turn.failed for turn in turns)

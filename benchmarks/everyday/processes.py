@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import multiprocessing
 import random
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import ExitStack
 from functools import partial
 from multiprocessing.connection import Connection
@@ -16,7 +17,7 @@ from typing import Any, Final, NamedTuple
 
 from benchmarks.everyday.backlog import RaftkvWorker, RedisWorker, Worker
 from benchmarks.everyday.load import Turn
-from raftkv import Client, Error
+from raftkv import AsyncClient, Client, Error
 
 APP: Final = "shop"
 RAFTKV, ONE_REDIS, REPLICATED_REDIS = "raftkv", "one Redis", "replicated Redis"
@@ -61,12 +62,26 @@ def _redis_job(send: Send, _: str) -> None:
     send("lrem", "running", 1, send("lmove", "jobs", "running"))
 
 
+async def _async_lock(client: AsyncClient, key: str) -> None:
+    async with client.lock(key):
+        pass
+
+
+async def _async_job(client: AsyncClient, _: str) -> None:
+    await client.queue(f"{APP}/jobs").put("x")
+    await (await client.queue(f"{APP}/jobs").take()).ack()
+
+
 ROWS: Final[dict[str, tuple[Callable[[Client, str], object], Callable[[Send, str], object]]]] = {
     "get": (lambda client, _: client.get(_HOT), lambda send, _: send("get", _HOT)),
     "set": (lambda client, key: client.set(key, _VALUE), lambda send, key: send("set", key, _VALUE)),
     "lock and unlock": (_lock, _redis_lock),
     "job: put, take, ack": (_job, _redis_job),
 }
+CONTENDED: Final = "contended lock"
+"""The row in which all processes want the same lock."""
+ASYNC_ROWS: Final = {"AsyncClient: lock and unlock": _async_lock, "AsyncClient: put, take, ack": _async_job}
+"""Rows in which each process has one task."""
 PAUSES_S: Final = {"writer that pauses for 20 ms": 0.02, "writer that pauses for 3 ms": 0.003}
 """Rows of `set` with a pause after each call. To the leader, a distant client looks the same."""
 BACKLOGS: Final = {"worker with a backlog": 1, "worker with prefetch=16": 16}
@@ -136,6 +151,10 @@ def _serve(pipe: Connection, profile: Path, redis: tuple[RedisAccess, RedisAcces
             pipe.send(Turn(0, 0))
         elif row in BACKLOGS:
             pipe.send(workers[system, row].measure(seconds))
+        elif row == CONTENDED:
+            pipe.send(_repeat(lambda _: _lock(client, f"{APP}/contended"), "", seconds, 0.0))
+        elif row in ASYNC_ROWS:
+            pipe.send(asyncio.run(_repeat_in_task(ASYNC_ROWS[row], profile, f"{APP}/{row}/", seconds)))
         else:
             ours, theirs = ROWS["set" if row in PAUSES_S else row]
             call = partial(ours, client) if system == RAFTKV else partial(theirs, senders[system])
@@ -153,3 +172,18 @@ def _repeat(call: Callable[[str], object], prefix: str, seconds: float, pause: f
         if pause:
             time.sleep(pause)
     return Turn((calls - failed) / (time.monotonic() - began), failed, (time.process_time() - used) / calls * 1e6)
+
+
+async def _repeat_in_task(
+    call: Callable[[AsyncClient, str], Awaitable[None]], profile: Path, prefix: str, seconds: float
+) -> Turn:
+    async with AsyncClient(profile=profile) as client:
+        await client.get(_HOT)  # connecting is not timed
+        began, used, calls, failed = time.monotonic(), time.process_time(), 0, 0
+        while not calls or time.monotonic() < began + seconds:
+            calls += 1
+            try:
+                await call(client, f"{prefix}{random.randrange(10**5)}")
+            except Error:
+                failed += 1
+        return Turn((calls - failed) / (time.monotonic() - began), failed, (time.process_time() - used) / calls * 1e6)
