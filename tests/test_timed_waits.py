@@ -23,8 +23,6 @@ NOT_OF_THREADING = {
     ("cli/commands/locks.py", "lock.acquire"),  # a lock of the cluster
     ("client/coordination/holds/locks.py", "self._twin.acquire"),
     ("client/coordination/holds/semaphores.py", "self._twin.acquire"),
-    ("client/coordination/holds/tickets.py", "queue.join"),
-    ("client/coordination/holds/tickets.py", "waiters.join"),
     ("client/pipeline/futures.py", "Future.result"),  # its condition is from timed_waits.py
     ("client/pipeline/futures.py", "super().exception"),
 }

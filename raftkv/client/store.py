@@ -15,7 +15,7 @@ import socket
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NoReturn, cast
 from weakref import WeakMethod
 
 from google.protobuf.message import DecodeError, Message
@@ -36,10 +36,11 @@ from raftkv.client.failures import received_error
 from raftkv.client.inheritance import Inheritable
 from raftkv.client.keys.lost_response import read_again
 from raftkv.client.keys.transactions import Exists, Put, puts_in, transaction_request
-from raftkv.client.pipeline.calls import CALL, ManyKeysCall, PendingCall, RequestOutcome
+from raftkv.client.pipeline.blocking import BlockingDriver
+from raftkv.client.pipeline.calls import CALL, PENDING, LoneCall, ManyKeysCall, PendingCall, RequestOutcome
 from raftkv.client.pipeline.driver import Driver
 from raftkv.client.runtime.background import Background
-from raftkv.client.runtime.tasks import Scheduler, Signal, Task, current_scheduler, sleep
+from raftkv.client.runtime.tasks import CALLERS_THREAD, RUNNER, Scheduler, Signal, Task, current_scheduler, sleep
 from raftkv.client.runtime.waiting import NEVER
 from raftkv.protocol import errors
 from raftkv.protocol.client_identity import process_name
@@ -469,11 +470,23 @@ class RemoteStore:
         """A write for `finish`."""
         return StoreCall(code, key, value, expected, deadline or monotonic() + self.cluster.timeout)
 
-    def apply(
-        self, code: int, key: bytes, value: bytes, expected: bytes, deadline: float | None = None
-    ) -> Awaitable[Any]:
-        """Apply an operation, and return its result."""
-        return self.finish(self.new_call(code, key, value, expected, deadline))
+    async def apply(
+        self,
+        code: int,
+        key: bytes,
+        value: bytes,
+        expected: bytes,
+        deadline: float | None = None,
+        is_void: Callable[[], bool] | None = None,
+    ) -> Any:
+        """Apply an operation, and return its result. A blocking caller begins with an exchange, as for any write."""
+        began = monotonic()
+        lone = LoneCall(code, key, value, expected, deadline or began + self.cluster.timeout, StoreCall, [], is_void)
+        driver = self._driver
+        result: Any = PENDING
+        if isinstance(driver, BlockingDriver) and RUNNER.get() is CALLERS_THREAD:
+            result = driver.exchange(lone, lone.deadline - began)
+        return await self.finish(cast(StoreCall, lone.as_pending())) if result is PENDING else result
 
     async def _call(self, method: str, request: Message, meaning: str, deadline: float | None = None) -> bytes:
         """Make one of the leader's `CALLS` (api/native/stream_requests.py), and repeat it if the leader changes."""

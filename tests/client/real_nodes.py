@@ -6,6 +6,8 @@ import grpc
 import pytest
 
 from raftkv import Client
+from raftkv.client.pipeline.blocking import BlockingDriver
+from raftkv.client.pipeline.calls import PENDING
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.processes import Cluster
 
@@ -33,6 +35,13 @@ def addresses(nodes):
 def client(addresses):
     with Client(addresses) as client:
         yield client
+
+
+@pytest.fixture
+def no_exchanges():
+    """The connection always seems busy, so each call passes through `RemoteStore.finish`, where a test can fail it."""
+    with mock.patch.object(BlockingDriver, "exchange", return_value=PENDING):
+        yield
 
 
 def call_lease(client, method, **fields):

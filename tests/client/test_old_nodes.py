@@ -115,22 +115,22 @@ def test_counter_that_expires_after_the_read_is_never_without_ttl(client, key, m
 
 
 def test_contended_counter_that_expires_during_the_call_gets_a_new_ttl(client, key, monkeypatch):  # noqa: F811
-    finish, transact = RemoteStore.finish, RemoteStore.transact
+    apply, finish, transact = RemoteStore.apply, RemoteStore.finish, RemoteStore.transact
 
     async def conflict(self, *arguments):
         await finish(self, self.new_call(Code.INCREMENT, key.encode(), b"1"))
         monkeypatch.setattr(RemoteStore, "transact", transact)
         return await transact(self, *arguments)
 
-    async def expire_first(self, call):
-        if call.code == Code.INCREMENT:
+    async def expire_first(self, code, *arguments):
+        if code == Code.INCREMENT:
             await self.revoke(lease)
-        return await finish(self, call)
+        return await apply(self, code, *arguments)
 
     client.incr(key, ttl=600)
     lease = client.entry(key).lease
     monkeypatch.setattr(RemoteStore, "transact", conflict)
-    monkeypatch.setattr(RemoteStore, "finish", expire_first)
+    monkeypatch.setattr(RemoteStore, "apply", expire_first)
     assert client.incr(key, ttl=600) == 1
     assert client.ttl(key)
 

@@ -109,7 +109,9 @@ class PendingCall:
 
     def as_lone(self) -> LoneCall:
         """Return the call as a `LoneCall`, so that it can be sent in an exchange."""
-        return LoneCall(self.code, self.key, self.value, self.expected, self.deadline, PendingCall, [self])
+        return LoneCall(
+            self.code, self.key, self.value, self.expected, self.deadline, PendingCall, [self], self.is_void
+        )
 
     def claim(self) -> bool:
         """Claim the call for the session. Returns False if the caller has withdrawn it."""
@@ -181,6 +183,7 @@ class LoneCall:
     """The class that `as_pending` creates."""
     pending: list[PendingCall]
     """Empty until the call has a `PendingCall`. Several threads may append one at once, and only the first counts."""
+    is_void: Callable[[], bool] | None = None
 
     # The session sets these when it begins the exchange.
     request_id: int = 0
@@ -193,7 +196,9 @@ class LoneCall:
     def as_pending(self) -> PendingCall:
         """Return the call's `PendingCall`. All threads get the same object, even if they ask at once."""
         if not self.pending:
-            self.pending.append(self.pending_type(self.code, self.key, self.value, self.expected, self.deadline))
+            call = self.pending_type(self.code, self.key, self.value, self.expected, self.deadline)
+            call.is_void = self.is_void
+            self.pending.append(call)
         return self.pending[0]
 
 

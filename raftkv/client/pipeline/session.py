@@ -466,9 +466,11 @@ class ClientSession:
             sequence = self._next_sequence
         elif code not in READS and not (code == CALL and self.etcd_api_enabled):
             return None
+        if lone.is_void is not None and lone.is_void():
+            return None
         if lone.pending:
             call = lone.pending[0]
-            if (call.is_void is not None and call.is_void()) or not call.claim():
+            if not call.claim():
                 return None
             call.is_submitted = True
         stream.last_id = id = stream.last_id + 1

@@ -36,9 +36,9 @@ async def read_first_ticket(store: RemoteStore, name: bytes) -> tuple[list[KeyVa
 
 
 class _Candidacy(LockTicket):
-    async def _enter(self, waits: bool) -> int:
+    async def _take(self, waits: bool) -> bool:
         self.lease._is_for_election = True
-        return await super()._enter(waits)
+        return await super()._take(waits)
 
 
 class AsyncElection(AsyncHolding):
@@ -59,7 +59,7 @@ class AsyncElection(AsyncHolding):
         self._ttl = ttl
 
     def _new_ticket(self, value: bytes) -> Ticket:
-        return _Candidacy(self._renewer, self._name, self._ttl, value)
+        return _Candidacy(self._renewer, self._wait_queue, self._name, self._ttl, value)
 
     async def __aenter__(self) -> AsyncElection:
         return self

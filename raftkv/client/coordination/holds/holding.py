@@ -11,7 +11,7 @@ import asyncio
 import math
 import threading
 from collections.abc import Coroutine
-from functools import partial
+from types import SimpleNamespace
 from typing import Any, TypeVar, cast
 
 from raftkv.client.arguments import Seconds, as_bytes, checked_wait
@@ -19,7 +19,7 @@ from raftkv.client.coordination.holds.leases import INHERITED, LeaseRenewer, OnL
 from raftkv.client.coordination.holds.tickets import Stop, Ticket, WaitQueue
 from raftkv.client.errors import Error, NotHeld
 from raftkv.client.inheritance import keep, renewal_lock
-from raftkv.client.portal import Blocking, Portal
+from raftkv.client.portal import Blocking
 from raftkv.client.runtime.interrupts import call_locked
 from raftkv.client.runtime.tasks import asyncio_loop
 from raftkv.rpc.sockets.portable import current_caller
@@ -53,6 +53,10 @@ class AsyncReleasing:
         """How often the caller has acquired this object, and not released it."""
         raise NotImplementedError
 
+    def _holds_after_block(self) -> int:
+        """How many holds the caller keeps when it ends a `with` block."""
+        return self._holds() - 1
+
     def _unwind(self, holds: int) -> None:
         """Release the caller's holds beyond this number, without waiting for the cluster."""
         raise NotImplementedError
@@ -67,11 +71,10 @@ class AsyncHolding(AsyncReleasing):
         # `_renewer` must be the first attribute. Pickle then reaches the renewer's store before any other attribute,
         # and fails with the error of `RemoteStore.__reduce__`, which explains why a lock can't be pickled.
         self._renewer = renewer
-        self._wait_queue = WaitQueue(1)
+        self._wait_queue = WaitQueue()
         self._epoch = renewer.epoch
-        self.lost = cast(asyncio.Event, renewer.new_loss(self._wait_queue.has_run_out))
-        """An event that is set when this holder loses its lock, leadership or job, because the lease has ended or the
-        key was deleted. It is cleared when this object acquires the lock or the leadership again."""
+        self._lost: list[asyncio.Event] = []
+        """Empty until `lost` is needed. Several threads may append an event at once, and only the first counts."""
         self._name = name
         self._on_lost = on_lost
 
@@ -81,6 +84,14 @@ class AsyncHolding(AsyncReleasing):
     def _describe(self) -> str:
         ticket = self._wait_queue.held()
         return "not held" if ticket is None else f"held, token {ticket.revision}" if ticket.lease.is_alive else "lost"
+
+    @property
+    def lost(self) -> asyncio.Event:
+        """An event that is set when this holder loses its lock, leadership or job, because the lease has ended or the
+        key was deleted. It is cleared when this object acquires the lock or the leadership again."""
+        if not self._lost:
+            self._lost.append(cast(asyncio.Event, self._renewer.new_loss(self._wait_queue.has_run_out)))
+        return self._lost[0]
 
     @property
     def token(self) -> int:
@@ -151,7 +162,7 @@ class AsyncHolding(AsyncReleasing):
         timeout = checked_wait(timeout)
         if self._renewer.is_inherited(self._epoch):
             call_locked(renewal_lock(), self._forget_parent)
-        if (held := self._wait_queue.held()) and held.owner == owner:
+        if self._wait_queue and (held := self._wait_queue.held()) and held.owner == owner:
             if self._is_reentrant:
                 if held.is_void():  # acquiring it anew would hide the loss from the outer `with` block
                     raise NotHeld("lost: release the lock before you acquire it again")
@@ -161,13 +172,11 @@ class AsyncHolding(AsyncReleasing):
                 held.close()
         ticket = self._new_ticket(value)
         try:
-            if not await ticket.acquire(
-                self._wait_queue, 0 if not blocking else math.inf if timeout < 0 else timeout, stop
-            ):
+            if not await ticket.acquire(0 if not blocking else math.inf if timeout < 0 else timeout, stop):
                 return False
-            if self.lost.is_set():
+            if self._lost:
                 self.lost.clear()
-            ticket.hold(owner, partial(self._report_loss, ticket.lease.loop))
+            ticket.hold(owner, self._report_loss)
             return True
         except BaseException:
             ticket.close()
@@ -175,14 +184,14 @@ class AsyncHolding(AsyncReleasing):
 
     def _forget_parent(self) -> None:
         if self._epoch != self._renewer.epoch:
-            keep(self._wait_queue)
-            self._wait_queue.tickets = []
+            keep(SimpleNamespace(tickets=self._wait_queue.copy()))
+            self._wait_queue.clear()
             self._epoch = self._renewer.epoch
 
     async def release(self) -> None:
         """Release the lock. Raises NotHeld if it is not held. This includes a lock that was lost before the release:
         another client may have held it meanwhile."""
-        if self._renewer.for_threads:
+        if self._is_reentrant and self._renewer.for_threads:
             self.check_owner(self._caller())
         await self._release_level()
 
@@ -217,7 +226,12 @@ class AsyncHolding(AsyncReleasing):
         return [ticket for ticket in self._wait_queue.front() if ticket.owner == self._caller()]
 
     def _holds(self) -> int:
+        if not self._wait_queue:
+            return 0
         return sum([each.depth for each in self._own_tickets() if self._is_reentrant or not each.is_void()])
+
+    def _holds_after_block(self) -> int:
+        return self._holds() - 1 if self._is_reentrant else 0
 
     def _unwind(self, holds: int) -> None:
         for ticket in self._own_tickets():
@@ -227,7 +241,7 @@ class AsyncHolding(AsyncReleasing):
                 ticket.close()
 
 
-async def closing(ticket: Ticket, last_step: Coroutine[Any, Any, None]) -> None:
+async def closing(ticket: Ticket, last_step: Coroutine[Any, Any, object]) -> None:
     """Await `last_step`, and close the ticket however that ends (interrupts.py, rule 3)."""
     try:
         await last_step
@@ -260,10 +274,10 @@ class Releasing(Blocking[R]):
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         holds = None
         try:
-            holds = self._twin._holds()
+            holds = self._twin._holds_after_block()
             self._portal.call(self._twin._end_block(has_failed=kind is not None))
         except BaseException as error:
-            self._twin._unwind((self._twin._holds() if holds is None else holds) - 1)
+            self._twin._unwind(self._twin._holds_after_block() if holds is None else holds)
             if not isinstance(error, self._twin._ignored if kind is None else Error):
                 raise
 
@@ -271,11 +285,11 @@ class Releasing(Blocking[R]):
 class Holding(Releasing[H]):
     """The base of locks and elections for threads."""
 
-    def __init__(self, portal: Portal, twin: H) -> None:
-        super().__init__(portal, twin)
-        self.lost = cast(threading.Event, twin.lost)
+    @property
+    def lost(self) -> threading.Event:
         """An event that is set when this holder loses its lock, leadership or job, because the lease has ended or the
         key was deleted. It is cleared when this object acquires the lock or the leadership again."""
+        return cast(threading.Event, self._twin.lost)
 
     def _as_condition(self) -> Ticket:
         return self._twin.holder()

@@ -80,7 +80,7 @@ INHERITED: Final = (
 OnLost = Callable[[], object]
 """A function that is called when a lease is lost. With AsyncClient, it may be a coroutine function."""
 Undo = Callable[[], Awaitable[object]]
-"""A write that precedes the revocation of a lease."""
+"""A write that precedes the revocation of a lease. The lease keeps it, so it must not refer to the lease."""
 
 
 class _Revocation(Signal):
@@ -182,8 +182,15 @@ class KeptLease:
         self._ttl = ttl
         self._sent = sent
         self.renew_at = sent + ttl / _RENEWALS
-        self.loop = None if self._renewer.for_threads else asyncio.get_running_loop()
-        self._renewer.keep(self)
+        renewer = self._renewer
+        self.loop = None if renewer.for_threads else asyncio.get_running_loop()
+        renewer.kept[self] = True
+        renewer.new[self] = None
+        # Check only after adding the lease: then either a concurrent `close` finds the lease, or this raises and the
+        # holder retires it.
+        if renewer._is_closed or not renewer._is_running:
+            renewer.check_open()
+            renewer._start()
 
     async def begin_granted(self, ttl: int, sent: float) -> None:
         """Keep a newly granted lease alive. Raises NotApplied if it has ended already.
@@ -211,19 +218,23 @@ class KeptLease:
     def retire(self, has_keys: bool = True, undo: Undo | None = None) -> None:
         """Stop the renewals. Revoke the lease in the background, or keep one without keys for the next holder. This
         never waits, and is idempotent."""
-        if not self._id or self._renewer.is_inherited(self._epoch):
+        renewer = self._renewer
+        has_keys = has_keys or self._is_lost
+        # Only a revocation needs these checks: a forked process keeps no inherited lease, and `reuse` reads the clock.
+        if not self._id or (has_keys and renewer.is_inherited(self._epoch)):
             return
-        if self.has_run_out():
+        if has_keys and self.has_run_out():
             self.lose()
-        self._retirements.append((True, undo) if has_keys or self._is_lost else (False, None))
+            undo = None if self.has_finished_job else undo
+        self._retirements.append((has_keys, undo if has_keys else None))
         was_kept = self.end()
         has_keys, undo = self._retirements[0]
         if has_keys:
-            self._renewer.revoke(self._id, undo, self.has_finished_job and not self._is_lost)
+            renewer.revoke(self._id, undo, self.has_finished_job and not self._is_lost)
         elif was_kept:
-            self._renewer.keep_spare(self._id, self._ttl, self._sent)
+            renewer.keep_spare(self._id, self._ttl, self._sent)
         # Do this last, so that a concurrent `close` finds either the lease or its revocation.
-        self._renewer.reserved.pop(self, None)
+        renewer.reserved.pop(self, None)
 
     # ---- for the background ------------------------------------------------------------------------------------------
 
@@ -338,14 +349,6 @@ class LeaseRenewer:
         if self._is_closed:
             raise NotApplied(f"the client is closed; {NOT_DONE}", "CANCELLED")
 
-    def keep(self, lease: KeptLease) -> None:
-        self.kept[lease] = True
-        self.new[lease] = None
-        # Check only after adding the lease: then either a concurrent `close` finds the lease, or this raises and the
-        # holder retires it.
-        self.check_open()
-        self._start()
-
     def keep_spare(self, id: int, ttl: int, sent: float) -> None:
         self._spares[ttl][id] = sent
         self.has_changed = True
@@ -353,16 +356,17 @@ class LeaseRenewer:
             with suppress(NotApplied):  # without a thread, the lease expires
                 self._start()
 
-    def reuse(self, lease: KeptLease, ttl: int, at: float) -> None:
-        """Give `lease` the id of the newest spare lease with this ttl, if the spare one has enough time left."""
+    def reuse(self, lease: KeptLease, ttl: int, at: float) -> int:
+        """Begin `lease` with the newest spare lease of this ttl, if that has enough time left. Returns its id, or 0."""
         try:
             id, sent = self._spares[ttl].popitem()
         except KeyError:
-            return
-        if at < sent + _fresh_s(ttl):
-            lease.begin(id, ttl, sent)
-        else:
+            return 0
+        if at >= sent + _fresh_s(ttl):
             self.revoke(id)
+            return 0
+        lease.begin(id, ttl, sent)
+        return id
 
     def revoke(self, id: int, undo: Undo | None = None, acknowledges_job: bool = False) -> None:
         if self.store.cluster.worker.refusal() is None:
@@ -455,9 +459,8 @@ class LeaseRenewer:
             _LOG.warning(_LOST, ttl, stall, STALL)
 
     def _start(self) -> None:
-        if not self._is_running:
-            self._ran_at = now()
-            self.store.spawn_in_background(self._run())
+        self._ran_at = now()
+        self.store.spawn_in_background(self._run())
 
     # ---- in the background -------------------------------------------------------------------------------------------
 

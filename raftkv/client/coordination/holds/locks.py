@@ -10,13 +10,12 @@ locks, write locks and the permits of semaphores are *shared* locks: they have t
 from __future__ import annotations
 
 from collections.abc import Coroutine
-from functools import partial
 from typing import Any
 
 from raftkv.client.arguments import Seconds, checked_name, checked_ttl
 from raftkv.client.coordination.holds.holding import AsyncHolding, Holding
 from raftkv.client.coordination.holds.leases import LeaseRenewer, OnLost
-from raftkv.client.coordination.holds.tickets import Ticket
+from raftkv.client.coordination.holds.tickets import Ticket, WaitQueue
 from raftkv.client.errors import NotHeld
 from raftkv.protocol import signatures as ops
 from raftkv.protocol.lock_keys import HOLDERS, key_of
@@ -25,41 +24,49 @@ from raftkv.wire.raft_pb2 import WaitRequest
 
 
 class LockTicket(Ticket):
-    def __init__(self, renewer: LeaseRenewer, name: bytes, ttl: int, value: bytes, is_shared: bool = False) -> None:
+    _waits_with_key = True
+    _token = 0
+    """The token of the wait at the leader that the next request begins if the lock is taken; 0: it begins none."""
+
+    def __init__(
+        self, renewer: LeaseRenewer, queue: WaitQueue, name: bytes, ttl: int, value: bytes, is_shared: bool = False
+    ) -> None:
         """`value` is the value of the ticket's key; for a shared lock, an encoded `Claim`."""
-        super().__init__(renewer, name, ttl, is_shared)
+        super().__init__(renewer, queue, name, ttl, is_shared)
         self._value = value
         self._is_shared = is_shared
 
+    @property
+    def key(self) -> bytes:
+        return key_of(self._name + HOLDERS * self._is_shared, self.lease.id)
+
+    def _attaching(self, lease: int, ttl: int = 0, process: bytes = b"") -> tuple[Any, ...]:
+        lock = ops.LockShared if self._is_shared else ops.Lock
+        return lock(self._name, self._value, lease, ttl, self._token, process)
+
     async def _take(self, waits: bool) -> bool:
+        """Write this client's key for the lock. If other clients are ahead and `waits` is true, the same operation
+        registers a wait at the leader, and this method awaits the leader's `Wakeup` (raft.proto). The leader also ends
+        the wait if the key is deleted."""
         revision = TRY_NOW
         while revision == TRY_NOW:
-            revision = await self._enter(waits)
+            self._token, wakeups = self._store.expect(self.wake, is_tentative=True) if waits else (0, [0])
+            try:
+                is_held, revision, _ = await self._attach()
+                if revision and not is_held:
+                    self._store.confirm(self._token)
+                    revision = await self._await_wakeup(wakeups)
+            finally:
+                self._store.forget(self._token)
             if not revision and self._has_key:
                 request = WaitRequest(name=self._name, lease=self.lease.id, is_shared=self._is_shared)
                 revision = await self._wait_at_leader(request)
-        self.key = key_of(self._name + HOLDERS * self._is_shared, self.lease.id)
         self.revision = revision
         return revision > 0 and self.lease.is_alive
 
-    async def _enter(self, waits: bool) -> int:
-        """Write this client's key for the lock. If other clients are ahead and `waits` is true, the same operation
-        registers a wait at the leader, and this method awaits the leader's `Wakeup` (raft.proto). The leader also ends
-        the wait if the key is deleted. Returns a revision as in a `Wakeup`: positive if this client holds the lock."""
-        token, wakeups = self._store.expect(self.wake, is_tentative=True) if waits else (0, [0])
-        try:
-            lock = ops.LockShared if self._is_shared else ops.Lock
-            applied = await self._attach(partial(lock, self._name, self._value, waits=token), may_queue=True)
-            if applied.is_done or not applied.revision:
-                return applied.revision
-            self._store.confirm(token)
-            return await self._await_wakeup(wakeups)
-        finally:
-            self._store.forget(token)
-
-    async def release(self) -> None:
+    def release(self) -> Coroutine[Any, Any, object]:
         unlock = ops.UnlockShared if self._is_shared else ops.Unlock
-        await self._leave(unlock(self._name, self.lease.id, self.revision))
+        return self._leave(unlock(self._name, self.lease.id, self.revision))
 
 
 class AsyncLock(AsyncHolding):
@@ -137,7 +144,9 @@ class AsyncLock(AsyncHolding):
         )
 
     def _new_ticket(self, value: bytes) -> Ticket:
-        return LockTicket(self._renewer, self._name, self._ttl, self._claim or value, is_shared=bool(self._claim))
+        return LockTicket(
+            self._renewer, self._wait_queue, self._name, self._ttl, self._claim or value, bool(self._claim)
+        )
 
     async def _mark(self, suffix: bytes, value: bytes, ttl: int | None) -> None:
         """Write the key `<name>/<suffix>` while the lock is held, even in a full store."""

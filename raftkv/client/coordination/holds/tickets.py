@@ -4,6 +4,10 @@ A client holds a lock or a job by owning a key that is attached to a lease. A `T
 the first request to the release. Subclasses supply the operations that create and delete the key (locks.py, jobs.py).
 This module implements waiting, timeouts, fencing and cleanup.
 
+Most tickets are granted at once, and released within milliseconds. So a ticket begins as a small record, which is
+registered before its request is sent. It gets a signal when it has to wait. If it lasts, the background thread gives it
+a timer for its renewals (`LeaseRenewer.new`), and a watch of its key (`LeaseRenewer.later`).
+
 Only the thread or task that acquires a ticket may use it, and later the one that releases it. Other threads may only
 wake it, or mark its lease as lost. Success, failure and interruption all end in `close`, which never blocks and is
 idempotent (interrupts.py, rule 3).
@@ -11,10 +15,11 @@ idempotent (interrupts.py, rule 3).
 
 from __future__ import annotations
 
+import asyncio
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import Any, Final, NamedTuple, NoReturn, Protocol
+from typing import Any, Final, NoReturn, Protocol
 
 from raftkv.client.coordination.holds.leases import KeptLease, LeaseRenewer, Undo
 from raftkv.client.discovery.search import Backoff, gave_up
@@ -50,6 +55,11 @@ _RETRY_S: Final = 1.0
 _REFUSED_S: Final = 0.25
 """The pause before a refused acknowledgement or release is repeated. It has to be far shorter than a lease."""
 
+Encoded = tuple[int, bytes, bytes, bytes]
+"""An operation, as `encode_arguments` returns it."""
+ReportLoss = Callable[[asyncio.AbstractEventLoop | None], None]
+"""Tells the program that a ticket is lost. It gets the holder's event loop."""
+
 
 class Stop(Protocol):
     """An event of `threading`, `multiprocessing` or `asyncio`."""
@@ -67,62 +77,45 @@ class _AttemptAborted(Exception):
     """The attempt has timed out, or its `stop` event is set."""
 
 
-class Attachment(NamedTuple):
-    """An attempt to attach a key to a ticket's lease."""
-
-    call: StoreCall
-    new_ttl: int
-    """The ttl with which the call grants the lease; 0 if the lease exists."""
-    sent: float
-    had_key: bool
-
-
-class WaitQueue:
+class WaitQueue(list["Ticket"]):
     """A FIFO queue of one client's tickets. The first `width` of them (the *front*) may send requests, and the others
     wait. It needs no lock, because each operation on the list is atomic."""
 
-    def __init__(self, width: int) -> None:
-        self.tickets: list[Ticket] = []
-        self.width = width
-        self.has_overflowed = False
-        """Whether a ticket has ever had to wait here. Until then, `remove` has none to wake."""
-
-    def join(self, ticket: Ticket) -> bool:
-        """Append the ticket. Returns True if it is at the front; after False, the caller has to check `front`."""
-        self.tickets.append(ticket)
-        return len(self.tickets) <= self.width
+    width = 1
+    has_overflowed = False
+    """Whether a ticket has ever had to wait here. Until then, `leave` has none to wake."""
 
     def front(self) -> list[Ticket]:
-        return self.tickets[: self.width]
+        return self[: self.width]
 
     def held(self) -> Ticket | None:
         """Return the first ticket if it has been acquired and not yet released, even if its lease is lost."""
-        first = self.tickets[:1]
+        first = self[:1]
         return first[0] if first and first[0].depth else None
 
     def has_run_out(self) -> bool:
         return (ticket := self.held()) is not None and ticket.lease.has_run_out()
 
-    def remove(self, ticket: Ticket) -> None:
+    def leave(self, ticket: Ticket) -> None:
         try:  # noqa: SIM105, since `suppress` is slow
-            self.tickets.remove(ticket)
+            self.remove(ticket)
         except ValueError:
             pass
-        for each in self.front() if self.has_overflowed else ():
-            if each.waits_in is self:
-                each.wake()
+        if self.has_overflowed:
+            for each in self.front():
+                if each.waits_in is self:
+                    each.wake()
 
 
 class Ticket:
     """One acquisition of a lock or a job. A ticket is never reused."""
 
-    key = b""
     revision = 0
     """The fencing token: the revision at which the key was created. It is higher for each new holder."""
     owner: object = None
     depth = 0
     """The recursion count, as in a reentrant lock. It is 0 before the acquisition, and once the release has begun."""
-    report_loss: Callable[[], None] | None = None
+    _report_loss: ReportLoss | None = None
     on_refusal: Callable[[Error], bool] | None = None
     """A hook for the adapters. It gets the error if the write that settles a job is refused for lack of a login or a
     right, and returns whether to repeat the write."""
@@ -130,52 +123,64 @@ class Ticket:
     waits_in: WaitQueue | None = None
     _has_key = False
     """Whether a key may be attached to the lease. It is also true while the outcome of a request is unknown."""
+    _had_key = False
+    """What `_has_key` was before the latest request."""
+    _waits_with_key = False
+    """Whether a request that fails but returns a revision has attached a waiter's key."""
+    _grant: tuple[int, float] | None = None
+    """If the latest request also grants the lease: the ttl, and when the request was sent."""
     _undo: Undo | None = None
+    _signal: Signal | None = None
+    """Wakes the thread or task that waits for this ticket, or the watch of its key."""
     _is_behind = False
     """Whether the cluster has responded that the lock is held by another client, or that there is no job."""
     _call: StoreCall | None = None
     _waiters: WaitQueue | None = None
     """The queue that enforces MAX_WAITERS."""
-    _own_queue: WaitQueue | None = None
-    """The queue that was passed to `acquire`."""
     _stop: Stop | None = None
     _began = 0.0
     _timeout = math.inf
 
-    def __init__(self, renewer: LeaseRenewer, name: bytes, ttl: int, kind: object) -> None:
-        """Tickets with the same `name` and `kind` wait for the same lock or queue, and count together towards
-        MAX_WAITERS."""
+    def __init__(self, renewer: LeaseRenewer, queue: WaitQueue, name: bytes, ttl: int, kind: object) -> None:
+        """`queue` is that of the program's lock or job object. Tickets with the same `name` and `kind` wait for the
+        same lock or queue, and count together towards MAX_WAITERS."""
         self._renewer = renewer
         self._store = renewer.store
+        self._own_queue = queue
         self._name = name
         self._ttl = ttl
         self._target = (kind, name)
-        self._signal = Signal()
-        self.wake = self._signal.set
         self.lease = KeptLease(renewer, ttl, self._on_loss)
+
+    @property
+    def key(self) -> bytes:
+        raise NotImplementedError
 
     # ---- acquiring ---------------------------------------------------------------------------------------------------
 
     async def _take(self, waits: bool) -> bool:
-        """Acquire the key, and set `key` and `revision`. Returns False if the lease expires first, or if `waits` is
-        false and the lock or job is not available at once."""
+        """Acquire the key, and set `revision`. Returns False if the lease expires first, or if `waits` is false
+        and the lock or job is not available at once."""
+        raise NotImplementedError
+
+    def _attaching(self, lease: int, ttl: int = 0, process: bytes = b"") -> tuple[Any, ...]:
+        """Return the operation that attaches the key to the lease. With a `ttl`, it also grants the lease."""
         raise NotImplementedError
 
     def is_sent(self) -> bool:
         """Whether a request is in flight whose response the attempt should await even after its timeout or `stop`."""
         return False
 
-    async def acquire(self, queue: WaitQueue, timeout: float, stop: Stop | None) -> bool:
-        """Wait until this ticket is at the front of `queue`, and then acquire the key. The timeout 0 means to try once.
+    async def acquire(self, timeout: float, stop: Stop | None) -> bool:
+        """Wait until this ticket is at the front of its queue, and acquire the key. The timeout 0 means to try once.
 
         Returns False if the lock or job stays unavailable, or `stop` is set. Raises NotApplied if the cluster does not
         respond in time."""
         self._began = monotonic()
         self._timeout = timeout or math.inf
         self._stop = stop
-        self._own_queue = queue
         try:
-            if await (self._wait_and_take(queue) if timeout else self._take_if_free(queue)):
+            if await (self._wait_and_take() if timeout else self._take_if_free()):
                 self._store.outage.end()
                 return True
         except _AttemptAborted:
@@ -187,10 +192,10 @@ class Ticket:
             await self._renewer.await_revocations(_WITHDRAWAL_S)
         return False
 
-    async def _take_if_free(self, queue: WaitQueue) -> bool:
+    async def _take_if_free(self) -> bool:
         await self._renewer.await_revocations(_RESPONSE_S)
-        queue.tickets.append(self)
-        if self not in queue.front():
+        self._own_queue.append(self)
+        if self not in self._own_queue.front():
             if not self._is_known_blocked():
                 # The ticket ahead has no response yet. Contact the cluster, so that an outage raises an error.
                 await self._ask(WaitRequest())
@@ -201,24 +206,27 @@ class Ticket:
             self._replace_lease()
         return True
 
-    async def _wait_and_take(self, queue: WaitQueue) -> bool:
-        if not queue.join(self):
-            await self._wait_for_front(queue)
-        waiters = self._waiters = self._renewer.wait_queues.setdefault(self._target, WaitQueue(MAX_WAITERS))
-        if not waiters.join(self):
+    async def _wait_and_take(self) -> bool:
+        self._own_queue.append(self)
+        if len(self._own_queue) > 1:
+            await self._wait_for_front(self._own_queue)
+        waiters = self._waiters = self._renewer.wait_queues.setdefault(self._target, WaitQueue())
+        waiters.append(self)
+        if len(waiters) > MAX_WAITERS:
+            waiters.width = MAX_WAITERS
             await self._wait_for_front(waiters)
-        backoff = Backoff()
+        backoff = None
         while True:
             try:
                 if await self._take(waits=True):
-                    self._leave_waiters()
+                    self._leave_waiters(waiters)
                     return True
                 self._replace_lease()
             except Error as error:
                 if self._timeout < math.inf:
                     raise
                 self._replace_lease()
-                await self._store.outage.pause(error, backoff)
+                await self._store.outage.pause(error, backoff := backoff or Backoff())
             self._is_behind = False
             self.revision = 0
 
@@ -228,46 +236,56 @@ class Ticket:
         await self._sleep_until(lambda: self in queue.front())
         self.waits_in = None
 
-    async def _attach(self, operation: Callable[..., tuple[Any, ...]], may_queue: bool = False) -> Applied:
-        """Apply an operation that may attach a key to the lease. If the lease is new, the operation also grants it.
-        `may_queue`: an operation that fails but returns a revision has attached a waiter's key."""
+    async def _attach(self) -> Applied:
+        """Ask the cluster once for the key."""
         store = self._store
-        store.min_ttl = store.min_ttl or (await self._ask(WaitRequest())).min_lease_ttl
-        attachment = self._new_attachment(operation)
+        if not store.min_ttl:
+            store.min_ttl = (await self._ask(WaitRequest())).min_lease_ttl
+        operation = self._register()
         try:
-            applied = await self._finish(attachment.call)
+            if self._stop is None and self._timeout == math.inf:
+                applied: Applied = await store.apply(*operation, None, self.lease.may_get_no_key)
+            else:
+                applied = await self._finish(self._new_call(operation, self.lease.may_get_no_key))
         except NotApplied as refusal:
-            return self._refused(attachment, refusal)
-        return await self._attached(attachment, applied, may_queue)
+            return self._refused(refusal)
+        return await self._attached(applied)
 
-    def _new_attachment(self, operation: Callable[..., tuple[Any, ...]]) -> Attachment:
+    def _register(self) -> Encoded:
+        """Choose a lease, and return the operation that asks for the key. From now on, closing this ticket or the
+        client cleans up after that operation. Its outcome goes to `_attached` or `_refused`."""
         lease = self.lease
-        had_key = self._has_key
         ttl = max(self._ttl, self._store.min_ttl)
         sent = now()
-        if not lease.id:
-            self._renewer.reuse(lease, ttl, sent)
-        is_new = not lease.id
-        lease.reserve(lease.id or new_lease_id(), self._undo)
-        arguments = operation(lease=lease.id, ttl=ttl, process=this_process()) if is_new else operation(lease=lease.id)
-        call = self._store.new_call(*encode_arguments(arguments))
-        call.is_void = lease.may_get_no_key
+        if id := lease.id or self._renewer.reuse(lease, ttl, sent):
+            self._grant = None
+            operation = self._attaching(id)
+        else:
+            self._grant = ttl, sent
+            operation = self._attaching(id := new_lease_id(), ttl, this_process())
+        lease.reserve(id, self._undo)
+        self._had_key = self._has_key
         self._has_key = True
-        return Attachment(call, ttl if is_new else 0, sent, had_key)
+        return encode_arguments(operation)
 
-    def _refused(self, attachment: Attachment, refusal: NotApplied) -> Applied:
+    def _new_call(self, operation: Encoded, is_void: Callable[[], bool]) -> StoreCall:
+        call = self._store.new_call(*operation)
+        call.is_void = is_void
+        return call
+
+    def _refused(self, refusal: NotApplied) -> Applied:
         """Raise the refusal, unless it only says that the lease has ended."""
         self._renewer.check_open()  # if the client was closed, the call may have been applied, so keep `_has_key`
-        self._has_key = attachment.had_key
-        if attachment.new_ttl or not (refusal.code == "NOT_FOUND" or isinstance(refusal, NotHeld)):
+        self._has_key = self._had_key
+        if self._grant or not (refusal.code == "NOT_FOUND" or isinstance(refusal, NotHeld)):
             raise refusal
         self.lease.lose()
         return Applied(False, 0)
 
-    async def _attached(self, attachment: Attachment, applied: Applied, may_queue: bool = False) -> Applied:
-        self._has_key = attachment.had_key or applied.is_done or (may_queue and applied.revision > 0)
-        if attachment.new_ttl and self._has_key:
-            await self.lease.begin_granted(attachment.new_ttl, attachment.sent)
+    async def _attached(self, applied: Applied) -> Applied:
+        self._has_key = applied.is_done or self._had_key or (self._waits_with_key and applied.revision > 0)
+        if self._grant and self._has_key:
+            await self.lease.begin_granted(*self._grant)
         return applied
 
     def _replace_lease(self) -> None:
@@ -277,6 +295,11 @@ class Ticket:
         self._undo = None
 
     # ---- waiting -----------------------------------------------------------------------------------------------------
+
+    def wake(self) -> None:
+        """Safe from any thread. A waiter creates the signal before it checks its condition, so it misses no call."""
+        if (signal := self._signal) is not None:
+            signal.set()
 
     async def _wait_at_leader(self, request: WaitRequest) -> int:
         """Register as a waiter at the leader, and wait for its `Wakeup` (raft.proto). Returns the revision in that
@@ -307,14 +330,14 @@ class Ticket:
         return wakeups[0] if wakeups else 0
 
     async def _sleep_until(self, condition: Callable[[], bool]) -> None:
+        signal = self._signal = Signal()
         try:
-            self._renewer.sleepers[self._signal] = None
-            self._signal.clear()
+            self._renewer.sleepers[signal] = None
             while not condition():
-                await self._signal.wait(self._time_left())
-                self._signal.clear()
+                await signal.wait(self._time_left())
+                signal.clear()
         finally:
-            self._renewer.sleepers.pop(self._signal, None)
+            self._renewer.sleepers.pop(signal, None)
 
     async def _ask(self, request: WaitRequest) -> WaitResponse:
         call = self._store.new_call(CALL, b"Wait", request.SerializeToString())
@@ -374,8 +397,7 @@ class Ticket:
         """Whether the cluster has confirmed that the lock or job is not free, to this ticket or to one ahead of it."""
         if self._is_behind or self.revision:
             return True
-        queue = self.waits_in or self._own_queue
-        front = queue.front() if queue else []
+        front = (self.waits_in or self._own_queue).front()
         return self not in front and any(each._is_known_blocked() for each in front)
 
     def _timeout_error(self) -> Error:
@@ -388,15 +410,16 @@ class Ticket:
 
     # ---- holding -----------------------------------------------------------------------------------------------------
 
-    def hold(self, owner: object, report_loss: Callable[[], None]) -> None:
+    def hold(self, owner: object, report_loss: ReportLoss) -> None:
         """Mark the ticket as held by `owner`. Raises NotApplied if the client has been closed meanwhile."""
-        if self._renewer.reserved.pop(self.lease, False) is False:
-            self._renewer.check_open()
+        renewer = self._renewer
+        if renewer.reserved.pop(self.lease, False) is False:
+            renewer.check_open()
         self.owner = owner
-        self.report_loss = report_loss
+        self._report_loss = report_loss
         self.depth = 1
-        self._renewer.later[self._watch_for_deletion] = self._renewer.ticks
-        if self.lease not in self._renewer.kept and self.lease.has_run_out():  # lost before `report_loss` was set
+        renewer.later[self._watch_for_deletion] = renewer.ticks
+        if self.lease not in renewer.kept and self.lease.has_run_out():  # lost before `_report_loss` was set
             self._on_loss()
 
     def is_void(self) -> bool:
@@ -419,28 +442,26 @@ class Ticket:
 
     async def apply(self, operation: tuple[Any, ...]) -> None:
         """Apply an operation whose lease and revision prove that the ticket is still held. Otherwise raise NotHeld."""
-        call = self._store.new_call(*encode_arguments(operation))
-        call.is_void = self.is_void
-        if self.is_void() or not await self._store.finish(call):
+        if self.is_void() or not await self._store.apply(*encode_arguments(operation), None, self.is_void):
             self._lose()
 
     async def _watch_for_deletion(self) -> None:
         """Report the loss if any client deletes the key. Most tickets are released before this begins."""
         revision = self.revision
         request = rpc.RangeRequest(key=self.key, keys_only=True)
-        self._signal.clear()
+        signal = self._signal = Signal()
         while self.depth and self.lease.is_alive:
             try:
-                await next_change(self._store, self.key, revision, only_deletions=True, signal=self._signal)
-                self._signal.clear()
+                await next_change(self._store, self.key, revision, only_deletions=True, signal=signal)
+                signal.clear()
                 if self.depth and self.lease.is_alive:
                     found = await self._store.range(request)  # the watch also ends at a compaction
                     revision = found.header.revision
                     if self.depth and [each.create_revision for each in found.kvs] != [self.revision]:
                         self.lease.lose()
             except Error:
-                self._signal.clear()
-                await self._signal.wait(_RETRY_S)
+                signal.clear()
+                await signal.wait(_RETRY_S)
 
     def _lose(self) -> NoReturn:
         self.lease.lose()
@@ -448,12 +469,12 @@ class Ticket:
 
     def _on_loss(self) -> None:
         self.wake()
-        if report := vars(self).pop("report_loss", None):  # atomic, so that it is called once
-            report()
+        if report := vars(self).pop("_report_loss", None):  # atomic, so that it is called once
+            report(self.lease.loop)
 
     # ---- releasing ---------------------------------------------------------------------------------------------------
 
-    async def release(self) -> None:
+    def release(self) -> Coroutine[Any, Any, object]:
         """Release the lock or job. Subclasses implement this with `_leave`."""
         raise NotImplementedError
 
@@ -469,7 +490,7 @@ class Ticket:
                 if not (seconds := lease.remaining if lease.trusts_clock else timeout * lease.is_alive):
                     self._lose()
                 leave = partial(self._store.apply, *encode_arguments(operation))
-                self.report_loss = None
+                self._report_loss = None
                 self._undo = leave
                 if not await leave(monotonic() + self._renewer.release_timeout(min(seconds, timeout))):
                     self._lose()
@@ -501,16 +522,18 @@ class Ticket:
         """Release the lease and leave all queues, without waiting for the cluster."""
         self.depth = 0
         self.lease.retire(self._has_key, self._undo)
-        self.lease.report_loss = None  # else the renewer's timer would keep a job's value in memory
+        # Leave no reference cycle, and let no timer of the renewer keep a job's value in memory.
+        self.lease.report_loss = None
+        if self._report_loss is not None and not self.lease.has_run_out():  # else another thread is about to call it
+            self._report_loss = None
         if self._renewer.later.pop(self._watch_for_deletion, None) is None:
             self.wake()
-        self._leave_waiters()
-        if self._own_queue is not None:
-            self._own_queue.remove(self)
+        if self._waiters is not None:
+            self._leave_waiters(self._waiters)
+        self._own_queue.leave(self)
 
-    def _leave_waiters(self) -> None:
-        if (waiters := self._waiters) is not None:
-            waiters.remove(self)
-            if not waiters.tickets:  # a harmless race: a ticket that joins now does not count for MAX_WAITERS
-                self._renewer.wait_queues.pop(self._target, None)
-            self._waiters = None
+    def _leave_waiters(self, waiters: WaitQueue) -> None:
+        waiters.leave(self)
+        if not waiters:  # a harmless race: a ticket that joins now does not count for MAX_WAITERS
+            self._renewer.wait_queues.pop(self._target, None)
+        self._waiters = None

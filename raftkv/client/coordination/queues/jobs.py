@@ -8,36 +8,31 @@ from __future__ import annotations
 
 import itertools
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
 from raftkv.client.arguments import Seconds, as_seconds, checked_ttl
 from raftkv.client.coordination.holds.holding import AsyncHolding, Holding, closing
-from raftkv.client.coordination.holds.leases import KeptLease, LeaseRenewer, OnLost, Undo
-from raftkv.client.coordination.holds.tickets import Attachment, Ticket, WaitQueue
+from raftkv.client.coordination.holds.leases import LeaseRenewer, OnLost, Undo
+from raftkv.client.coordination.holds.tickets import ReportLoss, Ticket, WaitQueue
 from raftkv.client.discovery.search import Backoff
 from raftkv.client.errors import NOT_DONE, Error, NotApplied, OutcomeUnknown, WrongValue
 from raftkv.client.keys.codecs import Choice, Codec, Functions
 from raftkv.client.pipeline.calls import CALL, Applied
 from raftkv.client.runtime.tasks import Signal
-from raftkv.client.store import StoreCall
+from raftkv.client.store import RemoteStore, StoreCall
 from raftkv.protocol import signatures as ops
 from raftkv.protocol.key_ranges import quoted
 from raftkv.protocol.operations import encode_arguments
-from raftkv.protocol.queue_keys import (
-    JOBS,
-    TAKEN,
-    TakenJob,
-    decode_job,
-    join_names,
-)
+from raftkv.protocol.queue_keys import JOBS, TAKEN, TakenJob, decode_job, join_names
 from raftkv.protocol.versions import DEADLINES_VERSION
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.raft_pb2 import WaitRequest
 
 V = TypeVar("V")
+J = TypeVar("J", bound="AsyncJob[Any]")
 LOG: Final = logging.getLogger("raftkv.client.coordination.queues")
 """All messages about jobs use this logger, whose name programs may have configured."""
 _LARGE_JOB_BYTES: Final = 64 << 10
@@ -111,34 +106,34 @@ class _JobTicket(Ticket):
     job = _NO_JOB
     is_set_aside = False
     """The cluster has confirmed that `release` has moved the job to the failed jobs."""
-    shared_take: tuple[Attachment, Applied | Error] | None = None
-    """The attempt of `prepare_take`, and its outcome."""
 
-    def __init__(self, jobs: Jobs[Any], through_outages: bool) -> None:
-        super().__init__(jobs.renewer, jobs.name, jobs.ttl, JOBS)
+    def __init__(self, jobs: Jobs[Any], queue: WaitQueue, through_outages: bool) -> None:
+        super().__init__(jobs.renewer, queue, jobs.name, jobs.ttl, JOBS)
         self._jobs = jobs
         self._through_outages = through_outages
 
-    async def _take(self, waits: bool) -> bool:
-        operation = self._take_operation()
-        while True:
-            if self._jobs.seems_empty and not await self._has_job(waits):
-                return False
-            self.mark_unstarted()
-            has_job = self._accept(await self._attach(operation))
-            if has_job:
-                return self.lease.is_alive
-            if has_job is not None and not waits:
-                return False
+    @property
+    def key(self) -> bytes:
+        return self._name + TAKEN + self.job.id
 
-    def _take_operation(self) -> Callable[..., Any]:
+    def _attaching(self, lease: int, ttl: int = 0, process: bytes = b"") -> tuple[Any, ...]:
         jobs = self._jobs
+        self._undo = partial(_return_untried, self._store, lease, jobs.names)
         if len(jobs.names) > 1:
-            return partial(ops.TakeAnyJob, jobs.name, max_attempts=jobs.max_attempts, turn=next(jobs.turns))
-        return partial(ops.TakeJob, jobs.name, max_attempts=jobs.max_attempts)
+            return ops.TakeAnyJob(jobs.name, lease, ttl, jobs.max_attempts, next(jobs.turns), process)
+        return ops.TakeJob(jobs.name, lease, ttl, jobs.max_attempts, process)
 
-    def _accept(self, applied: Applied) -> bool | None:
-        """Process the result of a take. Returns whether there was a job, or None if only another take can tell."""
+    async def _take(self, waits: bool) -> bool:
+        while not self._jobs.seems_empty or await self._has_job(waits):
+            if self._accept(await self._attach()):
+                return self.lease.is_alive
+            if self._is_behind and not waits:
+                break
+        return False
+
+    def _accept(self, applied: Applied) -> bool:
+        """Process the result of a take, and return whether it has got a job. If the queue is empty, this sets
+        `_is_behind`."""
         jobs = self._jobs
         job = decode_job(applied.value) if applied.value else _NO_JOB
         if len(jobs.names) > 1 and applied.value:
@@ -146,39 +141,17 @@ class _JobTicket(Ticket):
             job = job._replace(id=id)
         if applied.is_done:
             self.job = job
-            self.key = self._name + TAKEN + job.id
             self.revision = applied.revision
             jobs.seems_empty = not job.has_more
-            self.lease.trusts_clock = self.is_void() or not self._through_outages
+            if self._through_outages:
+                self.lease.trusts_clock = self.is_void()
             return True
-        # A failed operation that returns a revision means that the queue may have another job.
-        is_empty = not (applied.revision or self.lease.has_run_out())
-        self._replace_lease()
         if applied.value:
             self._log_set_aside(job)
-        elif is_empty:
+        elif not (applied.revision or self.lease.has_run_out()):  # with a revision, the queue may have another job
             jobs.seems_empty = self._is_behind = True
-            return False
-        return None
-
-    def prepare_take(self) -> Attachment:
-        """Return an attempt to take a job, which the caller sends together with other calls. The caller then sets
-        `shared_take`, and acquires the ticket without waiting. The store must know its `min_ttl`."""
-        self.mark_unstarted()
-        return self._new_attachment(self._take_operation())
-
-    async def _take_if_free(self, queue: WaitQueue) -> bool:
-        if self.shared_take is None:
-            return await super()._take_if_free(queue)
-        (attachment, outcome), self.shared_take = self.shared_take, None
-        queue.tickets.append(self)
-        if isinstance(outcome, NotApplied):
-            applied = self._refused(attachment, outcome)
-        elif isinstance(outcome, Error):
-            raise outcome
-        else:
-            applied = await self._attached(attachment, outcome)
-        return bool(self._accept(applied)) and self.lease.is_alive
+        self._replace_lease()
+        return False
 
     async def _has_job(self, waits: bool) -> bool:
         """Ask the leader whether there may be a job to take. With `waits`, wait until there may be one."""
@@ -219,20 +192,9 @@ class _JobTicket(Ticket):
         """Compare the key's lease too: after a restore, another worker may create the same key at the same revision."""
         return [*super().conditions(), rpc.Compare(key=self.key, target=rpc.Compare.LEASE, lease=self.lease.id)]
 
-    async def _return_untried(self, lease: KeptLease, names: list[bytes]) -> None:
-        """Return any job of these queues that the lease holds. If the lease simply ended, the job would lose an
-        attempt."""
-
-        async def return_to(name: bytes) -> None:
-            await self._store.apply(*encode_arguments(ops.ReturnJob(name, lease.id)))
-
-        # All at once: `close` has no time for one round trip for each queue.
-        await self._store.gather(map(return_to, names))
-
     def mark_unstarted(self) -> None:
-        """From now on, `close` returns the job without counting the attempt."""
-        names = [self._name] if self.depth else self._jobs.names  # only the take's result names the job's queue
-        self._close_with(partial(self._return_untried, self.lease, names))
+        """From now on, `close` returns the held job without counting the attempt."""
+        self._close_with(partial(_return_untried, self._store, self.lease.id, [self._name]))
 
     def mark_started(self) -> None:
         """From now on, `close` returns the job and counts the attempt."""
@@ -240,7 +202,7 @@ class _JobTicket(Ticket):
 
     def mark_finished(self) -> None:
         """From now on, `close` acknowledges the job, unless `ack` has succeeded or the job is lost."""
-        self._close_with(partial(self._ack_after_close, self._store.cluster.search.identity))
+        self._close_with(partial(_ack_after_close, self._store, self._ack(), self._store.cluster.search.identity))
         self.lease.has_finished_job = True
 
     def _close_with(self, undo: Undo | None) -> None:
@@ -248,54 +210,36 @@ class _JobTicket(Ticket):
         if self.depth:  # closing the client has the same effect as closing the ticket
             self.lease.reserve(self.lease.id, undo)
 
-    async def _ack_after_close(self, identity: object) -> None:
-        """Acknowledge the job in the background, unless the cluster's `identity` has changed. A restored cluster may
-        have the same hold, but lack what the job has written."""
-        call = self._new_ack()
-        call.is_void = lambda: self.lease.has_run_out() or self._store.cluster.search.identity != identity
-        await self._store.finish(call)
+    def _ack(self) -> ops.AckJob:
+        return ops.AckJob(self._name, self.lease.id, self.revision, self.job.id)
 
-    def _new_ack(self) -> StoreCall:
-        operation = ops.AckJob(self._name, self.lease.id, self.revision, self.job.id)
-        call = self._store.new_call(*encode_arguments(operation))
-        call.is_void = self.is_void
-        return call
-
-    def prepare_ack(self) -> StoreCall:
-        """Return the acknowledgement, which the caller sends together with other calls. It then calls `ack`."""
-        self.depth = 0
-        return self._new_ack()
-
-    async def ack(self, shared: bool | Error | None = None) -> None:
-        """Acknowledge the job. `shared` is the outcome of the call of `prepare_ack`, if that was the first attempt."""
+    async def ack(self, outcome: bool | Error | None = None) -> None:
+        """Acknowledge the job. `outcome` is that of a first attempt, if `ack_and_take` has made one."""
         self.depth = 0
         if not self.lease.has_finished_job:
             self._undo = None
-        backoff = Backoff()
-        doubt = None
+        backoff = doubt = None
         while self._has_key:
-            outcome, shared = shared, None
+            is_alone = outcome is None
             try:
                 if isinstance(outcome, Error):
                     raise outcome
-                if outcome is None and self.is_void():
+                if is_alone and not self.is_void():
+                    outcome = await self._store.apply(*encode_arguments(self._ack()), None, self.is_void)
+                if not (outcome or (doubt and await self._was_acknowledged())):
                     self._lose()
-                is_done = await self._store.finish(self._new_ack()) if outcome is None else outcome
-                if not (is_done or (doubt and await self._was_acknowledged())):
-                    self._lose()
-                self.report_loss = None
+                self._report_loss = None
                 self._has_key = False
             except Error as error:
+                outcome = None
                 doubt = error if isinstance(error, OutcomeUnknown) else doubt
                 # Another write in the same request may have caused the error, so retry the acknowledgement alone.
-                if outcome is not None and not error._has_timed_out:
-                    continue
-                if await self.pause_if_refused(error):
+                if not (is_alone or error._has_timed_out) or await self.pause_if_refused(error):
                     continue
                 if self.lease.trusts_clock or not self._store.outage.is_transient(error):
                     raise doubt or error from None
                 if not self.is_void():  # otherwise the next iteration reports the loss
-                    await self._store.outage.pause(error, backoff)
+                    await self._store.outage.pause(error, backoff := backoff or Backoff())
 
     async def _was_acknowledged(self) -> bool:
         """Whether an attempt with an unknown outcome has succeeded: the job is gone, though its lease has lasted."""
@@ -329,6 +273,59 @@ class _JobTicket(Ticket):
         finally:
             done.set()
 
+    # ---- for `ack_and_take` ------------------------------------------------------------------------------------------
+
+    def _ack_call(self) -> StoreCall:
+        self.depth = 0
+        return self._new_call(encode_arguments(self._ack()), self.is_void)
+
+    def _take_call(self) -> StoreCall:
+        self._own_queue.append(self)
+        return self._new_call(self._register(), self.lease.may_get_no_key)
+
+    async def _hold_or_close(self, outcome: Applied | Error, report_loss: ReportLoss) -> None:
+        with suppress(Error):  # if the error persists, a later take waits for the cluster or raises the error
+            if isinstance(outcome, NotApplied):
+                self._refused(outcome)
+            elif isinstance(outcome, Applied) and self._accept(await self._attached(outcome)) and self.lease.is_alive:
+                self._store.outage.end()
+                self.hold(None, report_loss)
+                return self.mark_unstarted()
+        return self.close()
+
+
+async def _return_untried(store: RemoteStore, lease: int, names: list[bytes]) -> None:
+    """Return any job of these queues that the lease holds. If the lease simply ended, the job would lose an attempt."""
+    # All at once: `close` has no time for one round trip for each queue.
+    await store.gather(store.apply(*encode_arguments(ops.ReturnJob(name, lease))) for name in names)
+
+
+async def _ack_after_close(store: RemoteStore, ack: ops.AckJob, identity: object) -> None:
+    """Acknowledge a job in the background, unless the cluster's `identity` has changed. A restored cluster may have the
+    same hold, but lack what the job has written."""
+    await store.apply(*encode_arguments(ack), None, lambda: store.cluster.search.identity != identity)
+
+
+async def ack_and_take(store: RemoteStore, finished: Sequence[J], new: Sequence[J]) -> list[tuple[J, Error]]:
+    """Acknowledge the `finished` jobs, and take a free job for each `new` one, in one request. The store must know its
+    `min_ttl`. Returns the finished jobs that could not be acknowledged, with their errors.
+
+    Afterwards each new job is either held but not started, or closed. After an exception, the caller closes all."""
+    outcomes: list[Any] = [None] * len(finished)
+    if new or len(finished) > 1:  # else there is nothing to send together
+        calls = [job._ticket._ack_call() for job in finished] + [job._ticket._take_call() for job in new]
+        outcomes = await store.finish_all(calls)
+    for job, outcome in zip(new, outcomes[len(finished) :], strict=True):
+        await job._ticket._hold_or_close(outcome, job._report_loss)
+    failures = []
+    for job, outcome in zip(finished, outcomes, strict=False):
+        job._is_settled = True
+        try:
+            await closing(job._ticket, job._ticket.ack(outcome))
+        except Error as error:
+            failures.append((job, error))
+    return failures
+
 
 class AsyncJob(AsyncHolding, Generic[V]):
     """`Job` for the tasks of an event loop."""
@@ -336,7 +333,7 @@ class AsyncJob(AsyncHolding, Generic[V]):
     def __init__(self, jobs: Jobs[V], on_lost: OnLost | None, through_outages: bool = False) -> None:
         super().__init__(jobs.renewer, jobs.name, on_lost)
         self._jobs = jobs
-        self._ticket = _JobTicket(jobs, through_outages)
+        self._ticket = _JobTicket(jobs, self._wait_queue, through_outages)
         self._value: list[V] = []
         """The value, once it has been decoded."""
         self._is_settled = False

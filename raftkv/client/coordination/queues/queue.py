@@ -1,53 +1,36 @@
 """Work queues (`client.queue`): a job stays in the queue until a worker acknowledges it.
 
-jobs.py implements a worker's hold on a job, and work_loop.py the method `work`. protocol/queue_keys.py describes the
-keys.
+queue_groups.py has the methods for workers, and protocol/queue_keys.py describes the keys.
 """
 
 from __future__ import annotations
 
 import itertools
 import os
-from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, Generic, TypeVar, overload
+from typing import Any, Final, TypeVar
 
 from raftkv.client.arguments import Seconds, as_bytes, check_type, checked_ttl
-from raftkv.client.coordination.holds.leases import LeaseRenewer, OnLost
-from raftkv.client.coordination.holds.tickets import Stop, checked_stop
+from raftkv.client.coordination.holds.leases import LeaseRenewer
 from raftkv.client.coordination.queues.cancellation import cancel_all, cancel_job, discard_failed
 from raftkv.client.coordination.queues.failure_records import JobFailure, delete_records, read_record
 from raftkv.client.coordination.queues.jobs import AsyncJob as AsyncJob
 from raftkv.client.coordination.queues.jobs import Job as Job
 from raftkv.client.coordination.queues.jobs import Jobs as Jobs
 from raftkv.client.coordination.queues.jobs import check_parts, checked_delay
-from raftkv.client.coordination.queues.work_loop import WorkLoop
+from raftkv.client.coordination.queues.queue_groups import AsyncConsumer, Consumer
 from raftkv.client.errors import NOT_DONE, Error, WrongValue
 from raftkv.client.keys.codecs import Choice
 from raftkv.client.keys.entries import entry_of
-from raftkv.client.keys.transactions import (
-    Absent,
-    Delete,
-    Operation,
-    Put,
-    PutJob,
-    Unchanged,
-    transaction_request,
-)
+from raftkv.client.keys.transactions import Absent, Delete, Operation, Put, PutJob, Unchanged, transaction_request
 from raftkv.client.keys.views import AsyncView, View
-from raftkv.client.portal import Blocking
 from raftkv.client.store import StoreCall
 from raftkv.protocol import signatures as ops
 from raftkv.protocol.lock_keys import bounds
 from raftkv.protocol.operations import FOR_PINGS, encode_arguments
-from raftkv.protocol.queue_keys import (
-    FAILED,
-    JOBS,
-    MAX_PRIORITY,
-    is_failed_job,
-)
+from raftkv.protocol.queue_keys import FAILED, JOBS, MAX_PRIORITY, is_failed_job
 from raftkv.rpc.clock import monotonic
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.raft_pb2 import QueuesResponse
@@ -92,12 +75,12 @@ def _checked_id(id: str | None) -> str:
     return id
 
 
-class AsyncQueue(Generic[V]):
+class AsyncQueue(AsyncConsumer[V]):
     """`Queue` for the tasks of an event loop."""
 
     def __init__(self, renewer: LeaseRenewer, name: bytes, codec: Choice, ttl: int, max_attempts: int | None) -> None:
+        super().__init__(Jobs(renewer, [name], codec, ttl, max_attempts))
         self._store = renewer.store
-        self._jobs: Jobs[V] = Jobs(renewer, [name], codec, ttl, max_attempts)
 
     def __repr__(self) -> str:
         return f"<AsyncQueue {self._jobs.name!r}>"
@@ -143,44 +126,6 @@ class AsyncQueue(Generic[V]):
         if seconds and ttl and ttl <= seconds:
             raise WrongValue(f"the job would expire before its delay ends: expires counts from the put; {NOT_DONE}")
         return self._jobs.name, _checked_id(id), self._jobs.codec.encode(value), seconds, priority, ttl
-
-    @overload
-    async def take(
-        self, timeout: None = None, on_lost: OnLost | None = None, *, stop: None = None, through_outages: bool = False
-    ) -> AsyncJob[V]: ...
-
-    @overload
-    async def take(
-        self,
-        timeout: Seconds | None = None,
-        on_lost: OnLost | None = None,
-        *,
-        stop: Stop | None = None,
-        through_outages: bool = False,
-    ) -> AsyncJob[V] | None: ...
-
-    async def take(
-        self,
-        timeout: Seconds | None = None,
-        on_lost: OnLost | None = None,
-        *,
-        stop: Stop | None = None,
-        through_outages: bool = False,
-    ) -> AsyncJob[V] | None:
-        """As `Queue.take`."""
-        job = self._jobs.new_job(on_lost, through_outages)
-        return job if await job.take(None, True, timeout, stop=checked_stop(stop)) else None
-
-    async def work(
-        self,
-        handler: Callable[[AsyncJob[V]], object],
-        *,
-        stop: Stop | None = None,
-        through_outages: bool = False,
-        prefetch: int = 1,
-    ) -> None:
-        """As `Queue.work`. The handler's result is awaited if it is awaitable."""
-        await WorkLoop(self._jobs, stop, through_outages, prefetch).run(handler)
 
     async def count(self) -> int:
         """The number of jobs that are neither acknowledged nor set aside."""
@@ -281,7 +226,7 @@ class _FailedJobs(View[V]):
         self._portal.call(discard_failed(self._queue._store, self._queue._jobs.name))
 
 
-class Queue(Blocking[AsyncQueue[V]]):
+class Queue(Consumer[AsyncQueue[V], V]):
     """A queue that delivers jobs to any number of workers, oldest first. No job is lost, but a job may run more than
     once."""
 
@@ -319,79 +264,6 @@ class Queue(Blocking[AsyncQueue[V]]):
         decoded is returned as bytes. Deleting an item discards the job. With asyncio, await `delete(id)` instead. If a
         job is set aside while another failed job has the same id, the id gets a suffix, as in `7~1042`."""
         return _FailedJobs(self)
-
-    @overload
-    def take(
-        self, timeout: None = None, on_lost: OnLost | None = None, *, stop: None = None, through_outages: bool = False
-    ) -> Job[V]: ...
-
-    @overload
-    def take(
-        self,
-        timeout: Seconds | None = None,
-        on_lost: OnLost | None = None,
-        *,
-        stop: Stop | None = None,
-        through_outages: bool = False,
-    ) -> Job[V] | None: ...
-
-    def take(
-        self,
-        timeout: Seconds | None = None,
-        on_lost: OnLost | None = None,
-        *,
-        stop: Stop | None = None,
-        through_outages: bool = False,
-    ) -> Job[V] | None:
-        """Wait for the next job that no worker holds, and hold it. Returns None if there is none within `timeout`
-        seconds, or before the event `stop` is set. Without a timeout, it waits through outages too. `on_lost` is called
-        if the job's lease ends while this worker holds it. If `timeout` expires while a request is in flight, the call
-        waits up to 5 seconds for the response.
-
-        With `through_outages`, the job is lost only when the cluster says so, and `ack` waits for the cluster, even
-        after `stop` is set. The worker then keeps the job through an outage of any length. In a network partition,
-        however, it does not learn that another worker has taken the job.
-        """
-        job = Job(self._portal, self._twin._jobs.new_job(on_lost, through_outages))
-        return job if job._acquiring(job._twin.take(None, True, timeout, stop=checked_stop(stop))) else None
-
-    def work(
-        self,
-        handler: Callable[[Job[V]], object],
-        *,
-        stop: Stop | None = None,
-        through_outages: bool = False,
-        prefetch: int = 1,
-    ) -> None:
-        """Call `handler` with one job after the other, until the event `stop` is set.
-
-        A job is acknowledged when the handler returns, unless the handler has called `ack` or `release`. If it raises
-        an `Exception`, that is logged, and the job is retried after a delay that doubles from 1 to at most 60 seconds.
-        A handler that returns an awaitable, a generator or a future has not done its job, so `work` returns the job to
-        the queue and raises WrongType.
-
-        After a lost job or an outage, the loop logs a warning and continues. It raises errors that waiting cannot fix,
-        such as a missing permission or a closed client. `through_outages` is as in `take`.
-
-        When `stop` is set, `work` lets the handler finish, acknowledges its job, and returns. `stop` may be an event of
-        `threading`, `multiprocessing` or `asyncio`. If Ctrl-C, `sys.exit()` or a cancellation interrupts the handler,
-        `work` returns the job, which has used an attempt. It then passes the exception on, even if the handler's
-        cleanup fails.
-
-        While jobs are waiting, one request acknowledges a job and takes the next. If the loop ends after it has taken a
-        job but before it has called the handler, the job returns without using an attempt, provided that the cluster is
-        reachable.
-
-        With `prefetch`, from 1 to 1000, one request acknowledges and takes up to that many jobs, but only as many as
-        the handler finishes in about 20 ms. If the handler then takes longer than 0.2 seconds, the finished jobs are
-        acknowledged, and the others return to the queue. A worker that is killed repeats up to `prefetch` finished
-        jobs, and costs each prefetched job one attempt. A prefetched job no longer expires. A job on a later attempt is
-        handled alone, and with `max_attempts=1` nothing is prefetched.
-
-        An `AsyncQueue` awaits the handler's result if it is awaitable, and runs each job in a task of its own. If you
-        cancel `work`, the handler is cancelled once, and keeps its job until it has cleaned up.
-        """
-        WorkLoop(self._twin._jobs, stop, through_outages, prefetch).run_blocking(handler, self._portal)
 
     # Generated from AsyncQueue by scripts/generate_blocking.py, up to the end of the class:
     # count, stats, cancel, clear, retry, failure

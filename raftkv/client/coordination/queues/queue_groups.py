@@ -1,9 +1,9 @@
-"""Takes jobs from several queues at once (`client.queue_group`)."""
+"""The methods `take` and `work`, for one queue (queue.py) and for several at once (`client.queue_group`)."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Generic, TypeVar, overload
+from typing import Any, Generic, TypeVar, overload
 
 from raftkv.client.arguments import Seconds, checked_name
 from raftkv.client.coordination.holds.leases import OnLost
@@ -15,6 +15,7 @@ from raftkv.client.portal import Blocking
 from raftkv.protocol.queue_keys import MAX_GROUP
 
 V = TypeVar("V")
+A = TypeVar("A", bound="AsyncConsumer[Any]")
 
 
 def checked_names(names: Iterable[str | bytes]) -> list[bytes]:
@@ -26,14 +27,11 @@ def checked_names(names: Iterable[str | bytes]) -> list[bytes]:
     return checked
 
 
-class AsyncQueueGroup(Generic[V]):
-    """`QueueGroup` for the tasks of an event loop."""
+class AsyncConsumer(Generic[V]):
+    """`Consumer` for the tasks of an event loop."""
 
     def __init__(self, jobs: Jobs[V]) -> None:
         self._jobs = jobs
-
-    def __repr__(self) -> str:
-        return f"<AsyncQueueGroup {self._jobs.names!r}>"
 
     @overload
     async def take(
@@ -58,7 +56,7 @@ class AsyncQueueGroup(Generic[V]):
         stop: Stop | None = None,
         through_outages: bool = False,
     ) -> AsyncJob[V] | None:
-        """As `QueueGroup.take`."""
+        """As `Queue.take`."""
         job = self._jobs.new_job(on_lost, through_outages)
         return job if await job.take(None, True, timeout, stop=checked_stop(stop)) else None
 
@@ -70,12 +68,19 @@ class AsyncQueueGroup(Generic[V]):
         through_outages: bool = False,
         prefetch: int = 1,
     ) -> None:
-        """As `QueueGroup.work`. The handler's result is awaited if it is awaitable."""
+        """As `Queue.work`. The handler's result is awaited if it is awaitable."""
         await WorkLoop(self._jobs, stop, through_outages, prefetch).run(handler)
 
 
-class QueueGroup(Blocking[AsyncQueueGroup[V]]):
-    """Several queues that one worker serves."""
+class AsyncQueueGroup(AsyncConsumer[V]):
+    """`QueueGroup` for the tasks of an event loop."""
+
+    def __repr__(self) -> str:
+        return f"<AsyncQueueGroup {self._jobs.names!r}>"
+
+
+class Consumer(Blocking[A], Generic[A, V]):
+    """The methods that a queue and a group of queues share."""
 
     @overload
     def take(
@@ -100,7 +105,15 @@ class QueueGroup(Blocking[AsyncQueueGroup[V]]):
         stop: Stop | None = None,
         through_outages: bool = False,
     ) -> Job[V] | None:
-        """Wait for a job of any of the queues, and hold it. The arguments are those of `Queue.take`."""
+        """Wait for the next job that no worker holds, and hold it. Returns None if there is none within `timeout`
+        seconds, or before the event `stop` is set. Without a timeout, it waits through outages too. `on_lost` is called
+        if the job's lease ends while this worker holds it. If `timeout` expires while a request is in flight, the call
+        waits up to 5 seconds for the response.
+
+        With `through_outages`, the job is lost only when the cluster says so, and `ack` waits for the cluster, even
+        after `stop` is set. The worker then keeps the job through an outage of any length. In a network partition,
+        however, it does not learn that another worker has taken the job.
+        """
         job = Job(self._portal, self._twin._jobs.new_job(on_lost, through_outages))
         return job if job._acquiring(job._twin.take(None, True, timeout, stop=checked_stop(stop))) else None
 
@@ -112,5 +125,36 @@ class QueueGroup(Blocking[AsyncQueueGroup[V]]):
         through_outages: bool = False,
         prefetch: int = 1,
     ) -> None:
-        """Call `handler` with the jobs of all these queues, as `Queue.work` does."""
+        """Call `handler` with one job after the other, until the event `stop` is set.
+
+        A job is acknowledged when the handler returns, unless the handler has called `ack` or `release`. If it raises
+        an `Exception`, that is logged, and the job is retried after a delay that doubles from 1 to at most 60 seconds.
+        A handler that returns an awaitable, a generator or a future has not done its job, so `work` returns the job to
+        the queue and raises WrongType.
+
+        After a lost job or an outage, the loop logs a warning and continues. It raises errors that waiting cannot fix,
+        such as a missing permission or a closed client. `through_outages` is as in `take`.
+
+        When `stop` is set, `work` lets the handler finish, acknowledges its job, and returns. `stop` may be an event of
+        `threading`, `multiprocessing` or `asyncio`. If Ctrl-C, `sys.exit()` or a cancellation interrupts the handler,
+        `work` returns the job, which has used an attempt. It then passes the exception on, even if the handler's
+        cleanup fails.
+
+        While jobs are waiting, one request acknowledges a job and takes the next. If the loop ends after it has taken a
+        job but before it has called the handler, the job returns without using an attempt, provided that the cluster is
+        reachable.
+
+        With `prefetch`, from 1 to 1000, one request acknowledges and takes up to that many jobs, but only as many as
+        the handler finishes in about 20 ms. If the handler then takes longer than 0.2 seconds, the finished jobs are
+        acknowledged, and the others return to the queue. A worker that is killed repeats up to `prefetch` finished
+        jobs, and costs each prefetched job one attempt. A prefetched job no longer expires. A job on a later attempt is
+        handled alone, and with `max_attempts=1` nothing is prefetched.
+
+        An `AsyncQueue` awaits the handler's result if it is awaitable, and runs each job in a task of its own. If you
+        cancel `work`, the handler is cancelled once, and keeps its job until it has cleaned up.
+        """
         WorkLoop(self._twin._jobs, stop, through_outages, prefetch).run_blocking(handler, self._portal)
+
+
+class QueueGroup(Consumer[AsyncQueueGroup[V], V]):
+    """Several queues that one worker serves."""

@@ -21,11 +21,10 @@ from types import AsyncGeneratorType, GeneratorType
 from typing import Any, Final, Generic, TypeVar
 
 from raftkv.client.arguments import Seconds, check_function, check_signature
-from raftkv.client.coordination.holds.holding import closing
 from raftkv.client.coordination.holds.tickets import POLL_S, Stop, checked_stop
 from raftkv.client.coordination.queues.batches import Batch, checked_prefetch
 from raftkv.client.coordination.queues.failure_records import write_record
-from raftkv.client.coordination.queues.jobs import LOG, AsyncJob, Job, Jobs, log_fields
+from raftkv.client.coordination.queues.jobs import LOG, AsyncJob, Job, Jobs, ack_and_take, log_fields
 from raftkv.client.errors import Error, NotHeld, WrongType
 from raftkv.client.portal import Portal
 from raftkv.client.runtime.ending import await_task, hidden_interrupt
@@ -96,10 +95,6 @@ class _LoopJob(AsyncJob[V]):
             raise WrongType(_GENERATOR if is_generator else _AWAITABLE)
         if isinstance(result, Future) and not self._is_settled:  # its work has begun, so the attempt counts
             raise WrongType(_FUTURE)
-
-    async def acknowledge(self, shared: bool | Error | None) -> None:
-        self._is_settled = True
-        await closing(self._ticket, self._ticket.ack(shared))
 
     def close_ticket(self) -> None:
         self._ticket.close()
@@ -195,7 +190,7 @@ class WorkLoop(Generic[V]):
                 await self._await_cleanup()
             await self._replace_batch()
             if not (self._batch.waiting or self._is_stopped()):
-                await self._add_to_batch(self._new_job(), waits=True)
+                await self._wait_for_job()
             if self._prefetch > 1 and self._batch.separate_retries():
                 await self._await_settled()
         await self._replace_batch()
@@ -209,37 +204,22 @@ class WorkLoop(Generic[V]):
         count = former.next_size(self._prefetch) if finished and self._should_take_next() else 0
         self._former_jobs = former.jobs
         self._batch = Batch(self._jobs.renewer)
-        outcomes = await self._send_together(finished, count) if count or len(finished) > 1 else [None] * len(finished)
-        errors: list[Error] = []
-        for job, outcome in zip(finished, outcomes, strict=True):
-            try:
-                await job.acknowledge(outcome)
-            except Error as error:
-                if not self._log_if_harmless(job, error, "is done, but may run again"):
-                    errors.append(error)
+        new = [self._new_job() for _ in range(count)]
+        failures = await ack_and_take(self._store, finished, new)
         self._former_jobs = []
-        if errors:
+        self._batch.waiting.extend([job for job in new if job._ticket.depth])
+        text = "is done, but may run again"
+        if errors := [error for job, error in failures if not self._log_if_harmless(job, error, text)]:
             raise errors[0]
-
-    async def _send_together(self, finished: list[_LoopJob[V]], count: int) -> list[Any]:
-        """Try once to acknowledge the jobs and to take `count` new ones. Returns the acknowledgements' outcomes."""
-        acks = [job._ticket.prepare_ack() for job in finished]
-        jobs = [self._new_job() for _ in range(count)]
-        takes = [job._ticket.prepare_take() for job in jobs]
-        outcomes = await self._store.finish_all(acks + [take.call for take in takes])
-        for job, take, outcome in zip(jobs, takes, outcomes[len(acks) :], strict=True):
-            job._ticket.shared_take = take, outcome
-            with suppress(Error):  # if the error persists, a later take waits for the cluster or raises the error
-                await self._add_to_batch(job, waits=False)
-        return outcomes[: len(acks)]
 
     def _new_job(self) -> _LoopJob[V]:
         self._store.renew()  # else the job's lease would count as that of a parent process
         self._batch.jobs.append(job := _LoopJob(self._jobs, None, self._through_outages))
         return job
 
-    async def _add_to_batch(self, job: _LoopJob[V], waits: bool) -> None:
-        if await job.take(None, waits, timeout=None, stop=self._stop if waits else None):
+    async def _wait_for_job(self) -> None:
+        job = self._new_job()
+        if await job.take(None, True, timeout=None, stop=self._stop):
             job._ticket.mark_unstarted()
             self._batch.waiting.append(job)
 

@@ -66,7 +66,7 @@ def test_take_that_notices_the_close_first_returns_its_job(client, worker, name,
 
 
 def test_take_is_not_sent_after_its_undo(client, worker, name, monkeypatch):
-    precede(monkeypatch, worker._store, "finish", lambda: worker._portal.run(worker._used_renewer.close()))
+    precede(monkeypatch, worker._store, "apply", lambda: worker._portal.run(worker._used_renewer.close()))
     with pytest.raises(NotApplied, match="closed"):
         worker.queue(name, ttl=600).take()
     assert client.entry(client.keys(f"{name}/.jobs/")[0]).version == 1

@@ -123,6 +123,7 @@ async def test_writes_that_wait_for_the_cluster_are_not_sent_after_the_loss(lone
         assert (await client.get("key"), await client.queue("queue").count()) == (None, 1)
 
 
+@pytest.mark.usefixtures("no_exchanges")
 def test_repeated_ack_does_not_report_success_for_a_job_that_was_lost_meanwhile(client, name, monkeypatch):
     async def lose_job_and_request(call):
         if call.code != Code.ACK_JOB:
@@ -142,6 +143,7 @@ def test_repeated_ack_does_not_report_success_for_a_job_that_was_lost_meanwhile(
 
 
 @pytest.mark.parametrize(("timeout", "expected"), [(NotApplied, NotHeld), (OutcomeUnknown, OutcomeUnknown)])
+@pytest.mark.usefixtures("no_exchanges")
 def test_ack_that_waits_through_outages_ends_if_the_job_is_lost_as_an_attempt_times_out(
     client, name, monkeypatch, timeout, expected
 ):
@@ -163,6 +165,7 @@ def test_ack_that_waits_through_outages_ends_if_the_job_is_lost_as_an_attempt_ti
 
 
 @pytest.mark.parametrize("was_applied", [True, False], ids=["applied", "the hold was deleted"])
+@pytest.mark.usefixtures("no_exchanges")
 def test_repeated_ack_finds_out_whether_an_attempt_that_timed_out_was_applied(client, name, monkeypatch, was_applied):
     async def lose_response(call):
         if call.code != Code.ACK_JOB:

@@ -51,13 +51,13 @@ def patient(monkeypatch):
 def late_returns(monkeypatch):
     """The background thread is slow to return the jobs that have not begun."""
 
-    async def return_late(ticket, *arguments):
+    async def return_late(store, *arguments):
         for _ in range(20):
-            await ticket._store.leases()
-        await return_untried(ticket, *arguments)
+            await store.leases()
+        await return_untried(store, *arguments)
 
-    return_untried = jobs._JobTicket._return_untried
-    monkeypatch.setattr(jobs._JobTicket, "_return_untried", return_late)
+    return_untried = jobs._return_untried
+    monkeypatch.setattr(jobs, "_return_untried", return_late)
 
 
 def at(value, action):

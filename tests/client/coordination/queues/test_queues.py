@@ -166,7 +166,7 @@ def test_completion_is_recorded_once_the_cluster_is_back(client, name, monkeypat
         monkeypatch.undo()
         raise kind("no member responds", code)
 
-    assert client.run_once(name, lambda: monkeypatch.setattr(client._store, "finish", fail_once), ttl=600)
+    assert client.run_once(name, lambda: monkeypatch.setattr(client._store, "apply", fail_once), ttl=600)
     assert not client.run_once(name, print)
 
 

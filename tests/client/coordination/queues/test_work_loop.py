@@ -87,7 +87,7 @@ def work(request, addresses, name):
 
 
 @pytest.fixture
-def intercept(monkeypatch):
+def intercept(monkeypatch, no_exchanges):
     """Calls a function once, when a client is about to wait for an operation with one of these codes."""
 
     def intercept(function, *codes):
