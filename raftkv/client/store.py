@@ -481,12 +481,16 @@ class RemoteStore:
     ) -> Any:
         """Apply an operation, and return its result. A blocking caller begins with an exchange, as for any write."""
         began = monotonic()
-        lone = LoneCall(code, key, value, expected, deadline or began + self.cluster.timeout, StoreCall, [], is_void)
-        driver = self._driver
-        result: Any = PENDING
-        if isinstance(driver, BlockingDriver) and RUNNER.get() is CALLERS_THREAD:
-            result = driver.exchange(lone, lone.deadline - began)
-        return await self.finish(cast(StoreCall, lone.as_pending())) if result is PENDING else result
+        deadline = deadline or began + self.cluster.timeout
+        if isinstance(driver := self._driver, BlockingDriver) and RUNNER.get() is CALLERS_THREAD:
+            lone = LoneCall(code, key, value, expected, deadline, StoreCall, [], is_void)
+            if (result := driver.exchange(lone, deadline - began)) is not PENDING:
+                return result
+            call = cast(StoreCall, lone.as_pending())
+        else:
+            call = StoreCall(code, key, value, expected, deadline)
+            call.is_void = is_void
+        return await self.finish(call)
 
     async def _call(self, method: str, request: Message, meaning: str, deadline: float | None = None) -> bytes:
         """Make one of the leader's `CALLS` (api/native/stream_requests.py), and repeat it if the leader changes."""
