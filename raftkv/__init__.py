@@ -25,9 +25,10 @@ if TYPE_CHECKING:
     from raftkv.client.coordination.holds.leases import AsyncLease, Lease
     from raftkv.client.coordination.holds.locks import AsyncLock, Lock
     from raftkv.client.coordination.holds.semaphores import AsyncSemaphore, Semaphore
+    from raftkv.client.coordination.queues.consumers import AsyncQueueGroup, QueueGroup
     from raftkv.client.coordination.queues.failure_records import JobFailure
-    from raftkv.client.coordination.queues.queue import AsyncJob, AsyncQueue, Job, Queue, QueueStats
-    from raftkv.client.coordination.queues.queue_groups import AsyncQueueGroup, QueueGroup
+    from raftkv.client.coordination.queues.jobs import AsyncJob, Job
+    from raftkv.client.coordination.queues.queue import AsyncQueue, Queue, QueueStats
     from raftkv.client.coordination.schedules.schedule_status import ScheduleRun, ScheduleStatus
     from raftkv.client.errors import Compacted, Error, NotApplied, NotHeld, OutcomeUnknown, WrongType, WrongValue
     from raftkv.client.keys.entries import Entries, Entry
@@ -108,8 +109,9 @@ _NAMES = {
     "coordination.queues.failure_records": "JobFailure",
     "coordination.holds.leases": "AsyncLease Lease",
     "coordination.holds.locks": "AsyncLock Lock",
-    "coordination.queues.queue_groups": "AsyncQueueGroup QueueGroup",
-    "coordination.queues.queue": "AsyncJob AsyncQueue Job Queue QueueStats",
+    "coordination.queues.consumers": "AsyncQueueGroup QueueGroup",
+    "coordination.queues.jobs": "AsyncJob Job",
+    "coordination.queues.queue": "AsyncQueue Queue QueueStats",
     "coordination.schedules.schedule_status": "ScheduleRun ScheduleStatus",
     "coordination.holds.semaphores": "AsyncSemaphore Semaphore",
     "keys.entries": "Entries Entry",

@@ -216,7 +216,9 @@ def checked_ttl(ttl: Seconds, name: str = "ttl") -> int:
 
 def checked_wait(timeout: Seconds | None) -> float:
     """Check the longest time to wait for a lock. As for `threading.Lock`, -1 means for ever, and so does None."""
-    seconds = -1 if timeout is None else as_seconds("timeout", timeout)
+    if timeout is None or (type(timeout) is int and timeout == -1):
+        return -1
+    seconds = as_seconds("timeout", timeout)
     if not (seconds >= 0 or seconds == -1):
         raise WrongValue(f"timeout must be a number of seconds, or None to wait for ever, not {timeout}")
     return -1 if seconds == math.inf else seconds

@@ -41,8 +41,9 @@ from raftkv.client.coordination.holds.locks import AsyncLock, plain_lock
 from raftkv.client.coordination.holds.once import Once
 from raftkv.client.coordination.holds.semaphores import AsyncSemaphore, shared_lock
 from raftkv.client.coordination.holds.tickets import Stop
-from raftkv.client.coordination.queues.queue import AsyncQueue, Jobs, QueueStats, stats_of
-from raftkv.client.coordination.queues.queue_groups import AsyncQueueGroup, checked_names
+from raftkv.client.coordination.queues.consumers import AsyncQueueGroup, checked_names
+from raftkv.client.coordination.queues.jobs import Jobs
+from raftkv.client.coordination.queues.queue import AsyncQueue, QueueStats, stats_of
 from raftkv.client.coordination.schedules.cron import CronSchedule
 from raftkv.client.coordination.schedules.schedule import IntervalSchedule, Schedule
 from raftkv.client.coordination.schedules.schedule_status import ScheduleStatus, list_schedules

@@ -69,7 +69,7 @@ def _park(owner: BaseClient) -> None:
 def _is_busy(owner: BaseClient) -> bool:
     store, renewer = owner._used_store, owner._used_renewer
     assert store is not None
-    if renewer is not None and (renewer.kept or renewer.is_revoking):
+    if renewer is not None and (renewer.kept or renewer.revocations()):
         return True
     if renewer is None and not (store.hubs or store.turns or owner._driver.unfinished_calls()):
         return False

@@ -38,7 +38,7 @@ if TYPE_CHECKING:  # a node imports DOCTOR's checks, but needs no client
 
     from raftkv.client.base import BaseClient
     from raftkv.client.client import Client
-    from raftkv.client.coordination.queues.queue import AsyncJob
+    from raftkv.client.coordination.queues.jobs import AsyncJob
     from raftkv.client.coordination.schedules.schedule_recorder import ScheduleRecorder
     from raftkv.client.discovery.cluster import Cluster
     from raftkv.client.portal import Blocking

@@ -465,10 +465,18 @@ class RemoteStore:
     # ---- calls in the client's session -------------------------------------------------------------------------------
 
     def new_call(
-        self, code: int, key: bytes, value: bytes = b"", expected: bytes = b"", deadline: float | None = None
+        self,
+        code: int,
+        key: bytes,
+        value: bytes = b"",
+        expected: bytes = b"",
+        deadline: float | None = None,
+        is_void: Callable[[], bool] | None = None,
     ) -> StoreCall:
         """A write for `finish`."""
-        return StoreCall(code, key, value, expected, deadline or monotonic() + self.cluster.timeout)
+        call = StoreCall(code, key, value, expected, deadline or monotonic() + self.cluster.timeout)
+        call.is_void = is_void
+        return call
 
     async def apply(
         self,
@@ -480,17 +488,12 @@ class RemoteStore:
         is_void: Callable[[], bool] | None = None,
     ) -> Any:
         """Apply an operation, and return its result. A blocking caller begins with an exchange, as for any write."""
+        if not (isinstance(driver := self._driver, BlockingDriver) and RUNNER.get() is CALLERS_THREAD):
+            return await self.finish(self.new_call(code, key, value, expected, deadline, is_void))
         began = monotonic()
-        deadline = deadline or began + self.cluster.timeout
-        if isinstance(driver := self._driver, BlockingDriver) and RUNNER.get() is CALLERS_THREAD:
-            lone = LoneCall(code, key, value, expected, deadline, StoreCall, [], is_void)
-            if (result := driver.exchange(lone, deadline - began)) is not PENDING:
-                return result
-            call = cast(StoreCall, lone.as_pending())
-        else:
-            call = StoreCall(code, key, value, expected, deadline)
-            call.is_void = is_void
-        return await self.finish(call)
+        lone = LoneCall(code, key, value, expected, deadline or began + self.cluster.timeout, StoreCall, [], is_void)
+        result = driver.exchange(lone, lone.deadline - began)
+        return await self.finish(cast(StoreCall, lone.as_pending())) if result is PENDING else result
 
     async def _call(self, method: str, request: Message, meaning: str, deadline: float | None = None) -> bytes:
         """Make one of the leader's `CALLS` (api/native/stream_requests.py), and repeat it if the leader changes."""
@@ -506,9 +509,7 @@ class RemoteStore:
         self, operation: Operation, deadline: float | None = None, is_void: Callable[[], bool] | None = None
     ) -> RequestOutcome:
         """Apply a request of etcd's API in the client's session."""
-        call = self.new_call(*operation[:4], deadline)
-        call.is_void = is_void
-        outcome: RequestOutcome = await self.finish(call)
+        outcome: RequestOutcome = await self.finish(self.new_call(*operation[:4], deadline, is_void))
         return outcome
 
     async def wait_for(self, call: StoreCall, seconds: float | None) -> bool:

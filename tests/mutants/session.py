@@ -98,7 +98,7 @@ SESSION = [
     ),
     _mutant(
         "a client sends a lone write that its caller has cancelled",
-        *("ClientSession.begin_exchange", " or not call.claim()", ""),
+        *("ClientSession.begin_exchange", "not call.claim()", "False"),
     ),
     _mutant(
         "a client gives a lone write that it repeats a new number",

@@ -79,7 +79,7 @@ class BlockingDriver(Driver):
                     self._attend(self._leave_exchange(lone), began + seconds - monotonic())
                     return PENDING
             self._reader.vacate()
-            if self._callers or self._is_busy or self.waits:
+            if self._callers or self._is_busy or (self.waits and self._expects_data()):
                 self._find_reader()
         except BaseException:
             self.abandon(call := self._leave_exchange(lone))

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from raftkv.client.coordination.holds.holding import AsyncHolding
-from raftkv.client.coordination.queues.queue import AsyncJob
+from raftkv.client.coordination.queues.jobs import AsyncJob
 from raftkv.protocol.lock_keys import HOLDERS, key_of
 from raftkv.protocol.queue_keys import FAILED, JOBS, PRIORITY, TAKEN, split_key
 from raftkv.raft.types import Entry

@@ -7,8 +7,9 @@ from collections.abc import Callable
 from random import Random
 
 from raftkv.client.async_client import AsyncClient
-from raftkv.client.coordination.queues.queue import AsyncJob, AsyncQueue
-from raftkv.client.coordination.queues.queue_groups import AsyncQueueGroup
+from raftkv.client.coordination.queues.consumers import AsyncQueueGroup
+from raftkv.client.coordination.queues.jobs import AsyncJob
+from raftkv.client.coordination.queues.queue import AsyncQueue
 from raftkv.client.errors import Error, NotApplied
 from tests.simulation.programs.everyday_rules import (
     COUNTER,

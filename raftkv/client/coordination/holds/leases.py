@@ -378,17 +378,13 @@ class LeaseRenewer:
                 if not isinstance(error, NotApplied):  # else there is no thread, and the lease expires
                     raise
 
-    @property
-    def is_revoking(self) -> bool:
-        return bool(self._revocations)
-
     def revocations(self) -> list[Signal]:
         """Return a signal for the end of each revocation that is going on, including its `Undo`."""
         return [*self._revocations.copy().values()]
 
     async def await_revocations(self, seconds: float) -> None:
         until = now() + seconds
-        for done in reversed(self._revocations.copy().values()):
+        for done in reversed(self.revocations()):
             if not await done.wait(max(until - now(), 0.0)):
                 return
 

@@ -55,8 +55,6 @@ _RETRY_S: Final = 1.0
 _REFUSED_S: Final = 0.25
 """The pause before a refused acknowledgement or release is repeated. It has to be far shorter than a lease."""
 
-Encoded = tuple[int, bytes, bytes, bytes]
-"""An operation, as `encode_arguments` returns it."""
 ReportLoss = Callable[[asyncio.AbstractEventLoop | None], None]
 """Tells the program that a ticket is lost. It gets the holder's event loop."""
 
@@ -246,12 +244,12 @@ class Ticket:
             if self._stop is None and self._timeout == math.inf:
                 applied: Applied = await store.apply(*operation, None, self.lease.may_get_no_key)
             else:
-                applied = await self._finish(self._new_call(operation, self.lease.may_get_no_key))
+                applied = await self._finish(store.new_call(*operation, None, self.lease.may_get_no_key))
         except NotApplied as refusal:
             return self._refused(refusal)
         return await self._attached(applied)
 
-    def _register(self) -> Encoded:
+    def _register(self) -> tuple[int, bytes, bytes, bytes]:
         """Choose a lease, and return the operation that asks for the key. From now on, closing this ticket or the
         client cleans up after that operation. Its outcome goes to `_attached` or `_refused`."""
         lease = self.lease
@@ -267,11 +265,6 @@ class Ticket:
         self._had_key = self._has_key
         self._has_key = True
         return encode_arguments(operation)
-
-    def _new_call(self, operation: Encoded, is_void: Callable[[], bool]) -> StoreCall:
-        call = self._store.new_call(*operation)
-        call.is_void = is_void
-        return call
 
     def _refused(self, refusal: NotApplied) -> Applied:
         """Raise the refusal, unless it only says that the lease has ended."""

@@ -95,10 +95,6 @@ class Jobs(Generic[V]):
 
         return self.codec.encode, decode
 
-    def new_job(self, on_lost: OnLost | None, through_outages: bool) -> AsyncJob[V]:
-        self.renewer.store.renew()  # else the job's lease would count as that of a parent process
-        return AsyncJob(self, on_lost, through_outages)
-
 
 class _JobTicket(Ticket):
     """A worker's hold on a job."""
@@ -277,11 +273,11 @@ class _JobTicket(Ticket):
 
     def _ack_call(self) -> StoreCall:
         self.depth = 0
-        return self._new_call(encode_arguments(self._ack()), self.is_void)
+        return self._store.new_call(*encode_arguments(self._ack()), None, self.is_void)
 
     def _take_call(self) -> StoreCall:
         self._own_queue.append(self)
-        return self._new_call(self._register(), self.lease.may_get_no_key)
+        return self._store.new_call(*self._register(), None, self.lease.may_get_no_key)
 
     async def _hold_or_close(self, outcome: Applied | Error, report_loss: ReportLoss) -> None:
         with suppress(Error):  # if the error persists, a later take waits for the cluster or raises the error
@@ -331,6 +327,7 @@ class AsyncJob(AsyncHolding, Generic[V]):
     """`Job` for the tasks of an event loop."""
 
     def __init__(self, jobs: Jobs[V], on_lost: OnLost | None, through_outages: bool = False) -> None:
+        jobs.renewer.store.renew()  # else the job's lease would count as that of a parent process
         super().__init__(jobs.renewer, jobs.name, on_lost)
         self._jobs = jobs
         self._ticket = _JobTicket(jobs, self._wait_queue, through_outages)

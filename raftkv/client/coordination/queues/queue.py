@@ -1,6 +1,6 @@
 """Work queues (`client.queue`): a job stays in the queue until a worker acknowledges it.
 
-queue_groups.py has the methods for workers, and protocol/queue_keys.py describes the keys.
+consumers.py has the methods for workers, and protocol/queue_keys.py describes the keys.
 """
 
 from __future__ import annotations
@@ -15,12 +15,9 @@ from typing import Any, Final, TypeVar
 from raftkv.client.arguments import Seconds, as_bytes, check_type, checked_ttl
 from raftkv.client.coordination.holds.leases import LeaseRenewer
 from raftkv.client.coordination.queues.cancellation import cancel_all, cancel_job, discard_failed
+from raftkv.client.coordination.queues.consumers import AsyncConsumer, Consumer
 from raftkv.client.coordination.queues.failure_records import JobFailure, delete_records, read_record
-from raftkv.client.coordination.queues.jobs import AsyncJob as AsyncJob
-from raftkv.client.coordination.queues.jobs import Job as Job
-from raftkv.client.coordination.queues.jobs import Jobs as Jobs
-from raftkv.client.coordination.queues.jobs import check_parts, checked_delay
-from raftkv.client.coordination.queues.queue_groups import AsyncConsumer, Consumer
+from raftkv.client.coordination.queues.jobs import Jobs, check_parts, checked_delay
 from raftkv.client.errors import NOT_DONE, Error, WrongValue
 from raftkv.client.keys.codecs import Choice
 from raftkv.client.keys.entries import entry_of

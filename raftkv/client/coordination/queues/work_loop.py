@@ -67,9 +67,6 @@ class _LoopJob(AsyncJob[V]):
         if not self._is_settled:
             await self.release(_RETRY_DELAYS_S[min(self.attempts, len(_RETRY_DELAYS_S)) - 1])
 
-    def start(self) -> None:
-        self._ticket.mark_started()
-
     def note_cancellation(self) -> None:
         self._is_cancelled = True
 
@@ -96,9 +93,6 @@ class _LoopJob(AsyncJob[V]):
         if isinstance(result, Future) and not self._is_settled:  # its work has begun, so the attempt counts
             raise WrongType(_FUTURE)
 
-    def close_ticket(self) -> None:
-        self._ticket.close()
-
 
 class WorkLoop(Generic[V]):
     """One call of `work`."""
@@ -124,7 +118,7 @@ class WorkLoop(Generic[V]):
             while job := portal.call(self._take()):
                 blocking = Job(portal, job)
                 try:
-                    job.start()
+                    job._ticket.mark_started()
                     result = handler(blocking)
                 except Exception as error:
                     _raise_hidden_interrupt(job, error, callers_error)
@@ -156,7 +150,7 @@ class WorkLoop(Generic[V]):
 
         async def call() -> BaseException | None:
             try:
-                job.start()
+                job._ticket.mark_started()
                 result = handler(job)
                 while inspect.isawaitable(result):
                     result = await result
@@ -213,7 +207,6 @@ class WorkLoop(Generic[V]):
             raise errors[0]
 
     def _new_job(self) -> _LoopJob[V]:
-        self._store.renew()  # else the job's lease would count as that of a parent process
         self._batch.jobs.append(job := _LoopJob(self._jobs, None, self._through_outages))
         return job
 
@@ -258,7 +251,7 @@ class WorkLoop(Generic[V]):
     def _close_tickets(self) -> None:
         self._batch.end()
         for job in self._former_jobs + self._batch.jobs:
-            job.close_ticket()
+            job._ticket.close()
 
     async def _await_cleanup(self) -> None:
         await self._jobs.renewer.await_revocations(_CLEANUP_S + self._store.cluster.search.distance_s)

@@ -10,7 +10,7 @@ import pytest
 
 from raftkv import AsyncClient, Client, NotApplied, WrongType
 from raftkv.client.coordination.queues import work_loop
-from raftkv.client.coordination.queues.queue import AsyncJob
+from raftkv.client.coordination.queues.jobs import AsyncJob
 from raftkv.client.old_nodes import StoreOfAnyRelease
 from raftkv.protocol.operations import Code
 from tests.support.application import application

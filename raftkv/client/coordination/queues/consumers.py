@@ -57,7 +57,7 @@ class AsyncConsumer(Generic[V]):
         through_outages: bool = False,
     ) -> AsyncJob[V] | None:
         """As `Queue.take`."""
-        job = self._jobs.new_job(on_lost, through_outages)
+        job = AsyncJob(self._jobs, on_lost, through_outages)
         return job if await job.take(None, True, timeout, stop=checked_stop(stop)) else None
 
     async def work(
@@ -114,7 +114,7 @@ class Consumer(Blocking[A], Generic[A, V]):
         after `stop` is set. The worker then keeps the job through an outage of any length. In a network partition,
         however, it does not learn that another worker has taken the job.
         """
-        job = Job(self._portal, self._twin._jobs.new_job(on_lost, through_outages))
+        job = Job(self._portal, AsyncJob(self._twin._jobs, on_lost, through_outages))
         return job if job._acquiring(job._twin.take(None, True, timeout, stop=checked_stop(stop))) else None
 
     def work(
@@ -157,4 +157,4 @@ class Consumer(Blocking[A], Generic[A, V]):
 
 
 class QueueGroup(Consumer[AsyncQueueGroup[V], V]):
-    """Several queues that one worker serves."""
+    """Several queues that one worker serves. `take` and `work` are as for a `Queue`, with the jobs of all of them."""
