@@ -14,6 +14,7 @@ from raftkv.replica import gathering
 from raftkv.replica.inputs import Applied, NotLeader, Query, Write
 from raftkv.server.host import BlockingCaller
 from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.support.compiled import plain_only
 from tests.support.nodes import STEADY
 from tests.support.processes import wait_until
 
@@ -75,6 +76,7 @@ def begin_range(members, **fields):
     return call.future(rpc.RangeRequest(**fields), timeout=60)
 
 
+@plain_only
 def test_single_keys_are_read_during_a_sync(members, client):
     client.set("session", "alive", ttl=600)
     leader = members.leader()
@@ -88,6 +90,7 @@ def test_single_keys_are_read_during_a_sync(members, client):
     assert write.result().success
 
 
+@plain_only
 def test_committed_write_its_watch_and_a_range_do_not_wait_for_the_next_sync(members, client):
     leader = members.leader()
     watch = client.watch("k")
@@ -110,6 +113,7 @@ def test_committed_write_its_watch_and_a_range_do_not_wait_for_the_next_sync(mem
         assert not second.done()
 
 
+@plain_only
 def test_read_that_arrives_during_the_apply_does_not_wait_for_the_next_sync(members, client):
     leader, late = members.leader(), BlockingCaller()
     with held_disk(leader) as disk:
@@ -125,6 +129,7 @@ def test_read_that_arrives_during_the_apply_does_not_wait_for_the_next_sync(memb
         assert late.wait(0).value == b"first"
 
 
+@plain_only
 def test_hung_disk_fails_the_liveness_check_and_ends_reads_with_the_lease(members, client):
     leader = members.leader()
     with held_disk(leader) as disk:
