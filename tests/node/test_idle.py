@@ -3,7 +3,6 @@
 import pytest
 
 from raftkv import Client
-from raftkv.replica.inputs import Paused
 from tests.support.compiled import plain_only
 from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
@@ -62,7 +61,7 @@ def test_read_makes_its_member_active(idle, monkeypatch):
 
 def test_idle_member_notices_a_pause(idle, monkeypatch):
     node = idle.nodes[2]
-    inputs = record_calls(monkeypatch, node, "delegate")
+    pauses = record_calls(monkeypatch, node._replica.raft, "was_paused")
     sleep = node.server.ticker.sleep
     monkeypatch.setattr(node.server.ticker, "sleep", lambda seconds: sleep(seconds + 0.2))
-    wait_until(lambda: any(isinstance(item, Paused) for (item,) in inputs.copy()), "the replica hears of the pause")
+    wait_until(lambda: pauses, "the algorithm hears of the pause")
