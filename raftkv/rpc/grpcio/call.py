@@ -89,6 +89,7 @@ class GrpcioCall:
             reading.cancel()
             with self._lock:
                 self.is_ending = self.is_over = True
+            self._responses = asyncio.Queue()  # the functions of unsent responses would keep the call in a cycle
             self._submit(self._end)
         self._context.set_code(grpc.StatusCode[self.code.name])
         if self._details:

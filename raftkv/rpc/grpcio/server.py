@@ -142,11 +142,12 @@ class GrpcioServer(RpcServer):
     async def _serve(self, path: str, context: Any) -> None:
         method = self.find(path)
         if method is None:
-            await context.abort(grpc.StatusCode.UNIMPLEMENTED, f"there is no method {path}")
+            _refuse(context, grpc.StatusCode.UNIMPLEMENTED, f"there is no method {path}")
             return
         call = GrpcioCall(path, context, method.loop or self._acceptor_loop, self.note_bug)
         if self._peers is not None and (refusal := self._peers.refusal(call)).reason:
-            await context.abort(grpc.StatusCode.PERMISSION_DENIED, refusal.reason, trailers_for(refusal.attachment))
+            context.set_trailing_metadata(trailers_for(refusal.attachment))
+            _refuse(context, grpc.StatusCode.PERMISSION_DENIED, refusal.reason)
             return
         if method.loop is self.default_loop and not self.is_member(cast(ServerConnection, call), call.request):
             host = call.peer().rpartition(":")[0]
@@ -156,6 +157,12 @@ class GrpcioServer(RpcServer):
             await call.run(method)
         finally:
             self._calls.discard(asyncio.current_task())
+
+
+def _refuse(context: Any, code: grpc.StatusCode, details: str) -> None:
+    """Set the status of a call. The exception of `context.abort` would keep the call in a reference cycle."""
+    context.set_code(code)
+    context.set_details(details)
 
 
 class _Handlers(grpc.GenericRpcHandler):
