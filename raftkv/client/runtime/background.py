@@ -95,7 +95,7 @@ class Background:
             while number in self._sleepers and not (is_woken or signal.is_set()):
                 await _suspend()
         finally:
-            del signal.wakers[wake]
+            signal.wakers.pop(wake, None)
             self._sleepers.pop(number, None)
 
     def _step(self) -> float:

@@ -81,7 +81,7 @@ class Signal:
             if not self.is_set():
                 woken.take(monotonic() + seconds)
         finally:
-            del self.wakers[wake]
+            self.wakers.pop(wake, None)
         return self._is_set
 
 
@@ -106,6 +106,7 @@ class Task:
         self.error = error._copy() if isinstance(error, Error) else error
         self.cancel = lambda: None
         self.ended.set(result)
+        self.ended.wakers.clear()  # they may refer to this task
         if not (error is None or self._is_awaited or isinstance(error, asyncio.CancelledError)):
             _LOG.error("a background task of raftkv has failed", exc_info=error)
 
@@ -160,7 +161,7 @@ class _EventLoop:
             if not signal.is_set():
                 await future
         finally:
-            del signal.wakers[wake]
+            signal.wakers.pop(wake, None)
             if timer is not None:
                 timer.cancel()
 
