@@ -235,6 +235,7 @@ PAUSE = re.compile(r"(?:\w+\.)?(?:sleep\((?!0\))|Event\(\)\.wait\((?!\))|Timer\(
 WAIT_FOR_THE_CLOCK = re.compile(rf"wait_until\(lambda ?: {_NOW}")  # Python 3.10 unparses it with the space
 STOPWATCH = re.compile(rf"{_NOW} - \w+ <|>=? {_NOW} - \w+$|\bseconds_\w+\(.*\) <")
 NEED_REAL_TIME = {
+    "tests/ageing/check.py": ["leases and the history expire in other processes"],
     "tests/cli/etcd/test_security.py": ["a token expires in another process"],
     "tests/client/programs/test_workers.py": ["a run falls due in another process"],
     "tests/client/watches/test_hub.py": ["a member sends slowly"],

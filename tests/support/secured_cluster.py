@@ -22,7 +22,7 @@ from raftkv.client.access.access import make_access
 from raftkv.testing.cluster import has_all_features
 from tests.support.ports import free_ports_in_a_row
 from tests.support.processes import ROOT, wait_until
-from tests.support.standalone import NODE, StandaloneCluster, StandaloneNode, tied_to_this_process
+from tests.support.standalone import StandaloneCluster, StandaloneNode, tied_to_this_process
 
 
 def plain_environment():
@@ -77,7 +77,7 @@ class SecuredNode(StandaloneNode):
         return f"node {self.id} ready on " in self.output
 
     def command(self):
-        return [sys.executable, *NODE]
+        return [sys.executable, *self._cluster.program]
 
     def _spawn(self, stdout, stderr):
         self.data_dir.mkdir(0o700, parents=True, exist_ok=True)

@@ -1,0 +1,14 @@
+#!/usr/bin/env python3
+"""Ages a secured cluster, and checks that no process grows. tests/ageing/check.py does it."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
+
+from tests.ageing.check import main
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,142 @@
+"""Lets a test look into another process: what it has allocated, and what only the garbage collector could free.
+
+    python -m tests.ageing.probe [ARGUMENT ...]       runs a node with a probe
+
+The probe imports no part of the package, and so works with any release, and with the compiled form. It needs Linux.
+"""
+
+import gc
+import json
+import os
+import socket
+import sys
+import threading
+from collections import Counter
+from types import FunctionType, MethodType
+
+NODE = ("-m", "tests.ageing.probe")
+"""Arguments for Python that run a node with a probe."""
+NO_COLLECTOR = "PROBE_WITHOUT_COLLECTOR"
+"""If this variable is set, `install` switches the collector off, so that no reference cycle goes unnoticed."""
+_LOOK = b"l"
+_SHRINK = b"s"
+
+
+def install():
+    if NO_COLLECTOR in os.environ:
+        gc.disable()
+    listening = socket.socket(socket.AF_UNIX)
+    listening.bind(_address_of(os.getpid()))
+    listening.listen()
+    threading.Thread(target=_serve, args=[listening], name="probe", daemon=True).start()
+
+
+def inspect(pid):
+    """Collect the garbage of a process. Returns its `cycles` (see `collect_cycles`), the number of its remaining
+    `objects`, and the counts of those `types` that the collector tracks."""
+    return _ask(pid, _LOOK)
+
+
+def shrink_entry_cache(pid):
+    """Give a node a small cache for the end of its log. No setting does that, and the usual 16 MiB take minutes to
+    fill and are then halved, which would hide any other growth."""
+    assert _ask(pid, _SHRINK) == 1
+
+
+def _ask(pid, request):
+    with socket.socket(socket.AF_UNIX) as connected:
+        connected.settimeout(120)
+        connected.connect(_address_of(pid))
+        connected.sendall(request)
+        with connected.makefile() as file:
+            return json.load(file)
+
+
+def _address_of(pid):
+    return f"\0raftkv-probe-{pid}"
+
+
+def _serve(listening):
+    while True:
+        with listening.accept()[0] as connected:
+            result = _look() if connected.recv(1) == _LOOK else _shrink_entry_caches()
+            connected.sendall(json.dumps(result).encode())
+
+
+def _shrink_entry_caches():
+    gc.unfreeze()  # a node hides the objects of its start from the collector
+    caches = [each for each in gc.get_objects() if type(each).__name__ == "EntryCache"]
+    gc.freeze()
+    for cache in caches:
+        cache._capacity_bytes = 64 << 10
+    return len(caches)
+
+
+def _look():
+    cycles = collect_cycles()
+    objects = sys.getallocatedblocks()
+    return {"cycles": cycles, "objects": objects, "types": Counter(map(_name_of_type, gc.get_objects()))}
+
+
+def collect_cycles():
+    """Collect all garbage. Returns how often each kind of cycle occurred that has kept objects of raftkv alive. A kind
+    is named after the objects of its cycle."""
+    gc.set_debug(gc.DEBUG_SAVEALL)
+    gc.collect()
+    gc.set_debug(0)
+    kinds = _kinds_of_cycles({id(each): each for each in gc.garbage})
+    gc.garbage.clear()
+    gc.collect()
+    return kinds
+
+
+def _kinds_of_cycles(garbage):
+    edges = {key: [id(to) for to in gc.get_referents(each) if id(to) in garbage] for key, each in garbage.items()}
+    reverse = {key: [] for key in garbage}
+    for key, targets in edges.items():
+        for target in targets:
+            reverse[target].append(key)
+    holders = {*_postorder([key for key, each in garbage.items() if _is_ours(each)], reverse, set())}
+    # Kosaraju's algorithm finds the strongly connected components.
+    kinds, seen = Counter(), set()
+    for start in reversed(_postorder(garbage, edges, set())):
+        component = _postorder([start], reverse, seen)
+        if component and start in holders and (len(component) > 1 or start in edges[start]):
+            kinds[", ".join(sorted({_name_of(garbage[key]) for key in component}))] += 1
+    return kinds
+
+
+def _postorder(starts, edges, seen):
+    """The nodes that can be reached from `starts` and are not in `seen`, to which it adds them."""
+    order, stack = [], [(None, iter(starts))]
+    while stack:
+        following = next((key for key in stack[-1][1] if key not in seen), None)
+        if following is None:
+            order.append(stack.pop()[0])
+        else:
+            seen.add(following)
+            stack.append((following, iter(edges[following])))
+    return order[:-1]
+
+
+def _is_ours(thing):
+    module = thing.__module__ if type(thing) is FunctionType else type(thing).__module__
+    return str(module).startswith("raftkv.")
+
+
+def _name_of_type(thing):
+    return f"{type(thing).__module__}.{type(thing).__qualname__}".removeprefix("builtins.")
+
+
+def _name_of(thing):
+    if type(thing) in (FunctionType, MethodType):
+        return f"{getattr(thing, '__qualname__', 'method')}()"
+    code = getattr(thing, "f_code", None) if type(thing).__name__ == "frame" else None
+    return f"frame of {code.co_name}" if code else type(thing).__qualname__
+
+
+if __name__ == "__main__":
+    from raftkv.cli.node import main
+
+    install()
+    sys.exit(main())
