@@ -7,12 +7,13 @@ from contextlib import suppress
 from typing import Final
 
 from raftkv.client.errors import Error
-from raftkv.doctor.applications import longest_locks, read_queues, show_age, show_hold, show_process
+from raftkv.doctor.applications import longest_locks, read_queues, show_age, show_hold
 from raftkv.doctor.finding_table import NOTICE, WARNING
 from raftkv.doctor.remedies import with_command
 from raftkv.doctor.report import MAX_SHOWN, Finding, first_few
 from raftkv.doctor.view import ExaminedCluster
 from raftkv.protocol.celery_jobs import is_control_queue
+from raftkv.protocol.client_identity import show_process
 from raftkv.protocol.key_ranges import quoted
 from raftkv.protocol.lock_keys import name_of
 from raftkv.protocol.schedule_records import is_too_long

@@ -6,8 +6,6 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from raftkv.client.internal import run_on_store
-from raftkv.protocol.client_identity import as_text
-from raftkv.protocol.operations import MAX_PROCESS_BYTES
 from raftkv.wire import raft_pb2 as wire
 
 if TYPE_CHECKING:
@@ -25,10 +23,6 @@ def read_locks(client: Client, request: wire.LocksRequest) -> wire.LocksResponse
 
 def longest_locks(client: Client) -> Sequence[wire.Hold]:
     return read_locks(client, wire.LocksRequest(longest=True)).holds
-
-
-def show_process(process: bytes, program: str = "") -> str:
-    return as_text(process, MAX_PROCESS_BYTES) + (f" ({program})" if program else "")
 
 
 def show_state(hold: wire.Hold) -> str:

@@ -8,6 +8,7 @@ import sys
 from typing import Final, NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
+from raftkv.protocol.operations import MAX_PROCESS_BYTES
 from raftkv.version import __version__
 
 HEADER: Final = "raftkv-client"
@@ -78,3 +79,7 @@ def describe_client(address: str, host: str, pid: int, program: str, library: st
     if pid:
         return f"{process_name(host, pid)} ({program}) at {address}"
     return f"{address} ({library})" if library else address
+
+
+def show_process(process: bytes, program: str = "") -> str:
+    return as_text(process, MAX_PROCESS_BYTES) + (f" ({program})" if program else "")

@@ -14,7 +14,8 @@ from raftkv.client.coordination.holds.elections import Election
 from raftkv.client.coordination.holds.locks import Lock
 from raftkv.client.errors import Error, NotHeld
 from raftkv.client.keys.space import UNKNOWN_CALL
-from raftkv.doctor.applications import read_locks, show_process, show_state
+from raftkv.doctor.applications import read_locks, show_state
+from raftkv.protocol.client_identity import show_process
 from raftkv.protocol.lock_keys import HOLDERS, QUEUE, KeyKind, kind_of_key
 from raftkv.wire.etcd.kv_pb2 import KeyValue
 from raftkv.wire.raft_pb2 import LocksRequest, LocksResponse

@@ -20,8 +20,9 @@ from raftkv.client.errors import Error, OutcomeUnknown
 from raftkv.client.internal import async_twin, partly_done, run_on_store
 from raftkv.client.keys.entries import Entry
 from raftkv.client.store import RemoteStore
-from raftkv.doctor.applications import read_queues, show_process, show_state
+from raftkv.doctor.applications import read_queues, show_state
 from raftkv.protocol.celery_jobs import original_id
+from raftkv.protocol.client_identity import show_process
 from raftkv.protocol.lock_keys import bounds
 from raftkv.protocol.progress import counting
 from raftkv.protocol.queue_keys import FAILED, FAILURE_RECORDS, is_failed_job

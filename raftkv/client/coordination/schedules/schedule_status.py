@@ -8,8 +8,7 @@ from typing import TYPE_CHECKING
 
 from raftkv.client.errors import NOT_READ, NotApplied
 from raftkv.client.keys.space import UNKNOWN_CALL
-from raftkv.protocol.client_identity import as_text
-from raftkv.protocol.operations import MAX_PROCESS_BYTES
+from raftkv.protocol.client_identity import show_process
 from raftkv.protocol.schedule_records import LOST
 from raftkv.wire import raft_pb2 as wire
 
@@ -84,7 +83,6 @@ async def list_schedules(store: RemoteStore, prefix: bytes) -> list[ScheduleStat
 
 def _status_of(schedule: wire.Schedule) -> ScheduleStatus:
     holder = schedule.holder
-    process = as_text(holder.process, MAX_PROCESS_BYTES) + (f" ({holder.program})" if holder.program else "")
     return ScheduleStatus(
         name=schedule.name,
         kind=schedule.kind,
@@ -92,7 +90,7 @@ def _status_of(schedule: wire.Schedule) -> ScheduleStatus:
         timezone=schedule.timezone,
         interval=schedule.interval or None,
         state=schedule.state,
-        process=process if holder.lease else None,
+        process=show_process(holder.process, holder.program) if holder.lease else None,
         last_run=_run_of(schedule.last_run) if schedule.HasField("last_run") else None,
         running_since=_in_utc(schedule.running_since) if schedule.running_since else None,
         next_due=_in_utc(schedule.next_due) if schedule.next_due else None,
