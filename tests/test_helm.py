@@ -158,9 +158,21 @@ def test_values_in_the_manual_give_every_pod_a_cpu_limit():
 
 
 @needs_helm
-def test_lower_memory_limit_lowers_the_request_too():
-    [node] = pods(resources={"limits": {"memory": "1Gi"}})["raftkv"]["spec"]["containers"]
-    assert node["resources"] == {"requests": {"cpu": "500m", "memory": "1Gi"}, "limits": {"memory": "1Gi"}}
+@pytest.mark.parametrize(
+    ("given", "cpu_request", "memory_request", "memory_limit"),
+    [
+        ({"limits": {"memory": "1Gi"}}, "500m", "1Gi", "1Gi"),
+        ({"requests": {"memory": "1Gi"}}, "500m", "1Gi", "4Gi"),
+        ({"requests": {"memory": "8Gi"}}, "500m", "8Gi", "8Gi"),
+        ({"limits": {"cpu": "250m"}}, "250m", "4Gi", "4Gi"),
+        ({"limits": {"cpu": 0.25}}, 0.25, "4Gi", "4Gi"),
+        ({"limits": {"cpu": 1}}, "500m", "4Gi", "4Gi"),
+    ],
+)
+def test_default_never_puts_a_request_above_its_limit(given, cpu_request, memory_request, memory_limit):
+    [node] = pods(resources=given)["raftkv"]["spec"]["containers"]
+    assert node["resources"]["requests"] == {"cpu": cpu_request, "memory": memory_request}
+    assert node["resources"]["limits"] == given.get("limits", {}) | {"memory": memory_limit}
 
 
 @needs_helm

@@ -118,16 +118,34 @@ securityContext:
 {{- end }}
 {{- end }}
 
-{{/* Takes a container's `resources` from the values, its default CPU request, and its default memory. */}}
+{{/*
+Takes a container's `resources` from the values, its default CPU request, and its default memory.
+Kubernetes refuses a request above its limit, so a default gives way to a given amount.
+*/}}
 {{- define "raftkv.resources" -}}
-{{- $given := first . | default dict }}
-{{- $memory := ($given.limits).memory | default (last .) -}}
-requests: {{ merge (dict) ($given.requests | default dict) (dict "cpu" (index . 1 | toString) "memory" $memory) | toJson }}
-limits: {{ merge (dict) ($given.limits | default dict) (dict "memory" $memory) | toJson }}
+{{- $requests := (first . | default dict).requests | default dict }}
+{{- $limits := (first . | default dict).limits | default dict }}
+{{- $cpu := index . 1 | toString }}
+{{- if and $limits.cpu (lt (include "raftkv.millicores" $limits.cpu | int64) (include "raftkv.millicores" $cpu | int64)) }}
+  {{- $cpu = $limits.cpu }}
+{{- end }}
+{{- $memory := last . }}
+{{- if and $requests.memory (gt (include "raftkv.bytes" $requests.memory | int64) (include "raftkv.bytes" $memory | int64)) }}
+  {{- $memory = $requests.memory }}
+{{- end }}
+{{- $memory = $limits.memory | default $memory -}}
+requests: {{ merge (dict) $requests (dict "cpu" $cpu "memory" $memory) | toJson }}
+limits: {{ merge (dict) $limits (dict "memory" $memory) | toJson }}
 {{- end }}
 
 {{- define "raftkv.nodeResources" -}}
 {{ include "raftkv.resources" (list .Values.resources .Values.cpu .Values.memory) }}
+{{- end }}
+
+{{/* Converts a quantity such as 500m or 1.5. */}}
+{{- define "raftkv.millicores" -}}
+{{- $cpu := toString . }}
+{{- mulf (trimSuffix "m" $cpu) (ternary 1 1000 (hasSuffix "m" $cpu)) | int64 }}
 {{- end }}
 
 {{/* Converts a quantity such as 1.5Gi. */}}
