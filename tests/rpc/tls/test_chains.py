@@ -1,5 +1,6 @@
-"""Which CAs of a file count for its expiry, and how mistakes in a file of several certificates are explained."""
+"""Which CAs of a file count for its expiry, and how mistakes in certificates and their files are explained."""
 
+import ssl
 import time
 
 import pytest
@@ -21,6 +22,7 @@ def made():
         "node": new_certificate("node", LOCAL, 365, issuing),
         "root900": root,
         "root5": new_ca("root", 5, key=root.key),
+        "expired": new_ca("root", -1, key=root.key),
         "cross6": new_ca("root", 6, other, root.key),
         "other7": other,
         "issuing20": issuing,
@@ -110,3 +112,26 @@ def test_files_joined_without_a_newline_are_named_as_the_cause(write, key, joine
     file.write_bytes(first.rstrip() + second)
     with pytest.raises(TlsError, match=f"{file.name}: two PEM blocks are joined without a newline"):
         server_tls(Files(cert, cert if "key" in joined else key), ca)
+
+
+@pytest.mark.parametrize(
+    ("cas", "host", "reason"),
+    [
+        ("stranger50", "127.0.0.1", "it does not trust the node's CA"),
+        ("namesake800", "127.0.0.1", "it does not trust the node's CA"),
+        ("issuing20 root900", "other.example", "it does not accept the node's certificate"),
+        ("issuing20 expired", "127.0.0.1", "the node's certificate or a CA has expired for it"),
+    ],
+)
+def test_node_records_why_a_client_refuses_its_certificate(write, key, cas, host, reason):
+    clients = server_tls(Files(write("cert", "node"), key)).clients
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.load_verify_locations(write("ca", cas))
+    client = context.wrap_bio(to_client, to_server, server_hostname=host)
+    server = clients.reloading.current.wrap_bio(to_server, to_client, server_side=True)
+    for end in client, server, client, server:
+        with pytest.raises(ssl.SSLError) as failure:  # the first two only wait for data
+            end.do_handshake()
+    clients.note_failure("192.0.2.1", failure.value)
+    assert [*clients.recent.refusals()] == [("192.0.2.1", reason)]
