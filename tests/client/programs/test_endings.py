@@ -19,7 +19,7 @@ import pytest
 
 from raftkv import AsyncClient, Client, Error
 from raftkv.client.coordination.holds import leases
-from raftkv.client.coordination.queues import batches, work_loop
+from raftkv.client.coordination.queues import batches, jobs, work_loop
 from raftkv.testing import RaftCluster
 from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import wait_until
@@ -366,7 +366,7 @@ def test_clients_block_waits_for_the_acknowledgement_of_a_finished_job(lone, kin
 
     cell, original = Cell(lone, "killed"), leases.LeaseRenewer.await_acknowledgements
     monkeypatch.setattr(leases, "_CLOSE_S", 0.0)
-    monkeypatch.setattr(work_loop._LoopJob, "acknowledge", interrupt)
+    monkeypatch.setattr(jobs._JobTicket, "ack", interrupt)
     monkeypatch.setattr(leases.LeaseRenewer, "await_acknowledgements", await_acknowledgements)
     if kind is AsyncClient:
         asyncio.run(main())
