@@ -15,6 +15,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final, Protocol, TypeVar
 
 from raftkv.protocol.operations import Operation, encode_operations
@@ -279,14 +280,15 @@ class Backend:
             # enough: a deadline that is new at the second attempt was set during this read.
             return read(machine) if is_repeated or _deadlines_of(machine, keys) <= deadlines else _ASK_AGAIN
 
-        def go_on(index: int | RpcError) -> None:
+        def go_on(query: Callable[[StateMachine], Any], index: int | RpcError) -> None:
             if isinstance(index, RpcError):
                 self.failed_read_indexes += 1
                 self.finish(number, index)
             else:
-                self.host.submit(LocalQuery(read_unless_behind, _PendingRead(self, number, read, keys, True), index))
+                self.host.submit(LocalQuery(query, _PendingRead(self, number, read, keys, True), index))
 
-        self._link.read_index(go_on, [*deadlines])
+        # An argument, because in compiled code a nested function that uses another one makes a reference cycle.
+        self._link.read_index(partial(go_on, read_unless_behind), [*deadlines])
         self.flush_soon()
 
 
