@@ -7,6 +7,7 @@ reports the plan, and with the token of that report (recovery_token.py) it carri
 from __future__ import annotations
 
 import argparse
+import gc
 import os
 import socket
 import sys
@@ -222,6 +223,7 @@ def _report_or_act(arguments: argparse.Namespace, node: _Node, lock: DirectoryLo
     if arguments.backup:
         # Drop the directory's state, so that it is not in memory together with the backup's state.
         old = replace(old, state=None)
+        gc.collect()  # its state machine has reference cycles
     if arguments.set_aside:
         plan = _plan_setting_aside(node, old, peers)
     else:

@@ -1,6 +1,7 @@
 """What `raftkv recover` does to a directory while no member runs."""
 
 import errno
+import gc
 import os
 import shutil
 import stat
@@ -347,6 +348,23 @@ def test_kept_files_are_read_with_their_log_and_stay_as_they_are(run):
     run.confirmed(f"--backup={kept}")
     assert len(state().records) == 10
     assert (files(kept), sorted(os.listdir(kept))) == before
+
+
+def test_state_of_the_directory_is_freed_before_a_backup_is_read(run, monkeypatch):
+    def count_machines():
+        return sum(type(each) is StateMachine for each in gc.get_objects())
+
+    counts = []
+    read = recover.read_source
+    monkeypatch.setattr(recover, "read_source", lambda *given: counts.append(count_machines()) or read(*given))
+    gc.collect()
+    gc.disable()  # a store of few large values causes no collection by itself
+    try:
+        before = count_machines()
+        run("--backup=backup")
+    finally:
+        gc.enable()
+    assert counts[0] <= before
 
 
 def test_own_directory_as_the_backup_is_a_plain_recovery(run):
