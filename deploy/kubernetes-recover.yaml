@@ -31,7 +31,7 @@ spec:
             - { name: RAFTKV_JOIN, value: "kv-{0..2}.kv.$(NAMESPACE).svc.cluster.local:50051" }
           resources:
             requests: { cpu: 500m, memory: 2304Mi }
-            limits: { memory: 10240Mi } # twice a member's, for the volume's state and a backup's
+            limits: { memory: 10240Mi } # twice a member's, since a backup may be larger than its store
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

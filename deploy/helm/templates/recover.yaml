@@ -1,4 +1,4 @@
-{{- /* A recovery from a backup may hold both the volume's state and the backup's. */}}
+{{- /* A recovery must not be killed, and a backup may be larger than a member's store. */}}
 {{- $resources := include "raftkv.nodeResources" . | fromYaml }}
 {{- $_ := set $resources.limits "memory" (printf "%dMi" (div (include "raftkv.bytes" $resources.limits.memory | mul 2) 1048576)) }}
 # Only the text of a Job. deploy/kubernetes-jobs.sh starts it when an operator recovers the cluster.

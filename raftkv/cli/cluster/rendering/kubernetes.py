@@ -150,7 +150,7 @@ def _recover(cluster: Description, common: Mapping[str, str]) -> str:
     [job] = documents_in("deploy/kubernetes-recover.yaml")
     container = _as_node(cluster, job["spec"]["template"]["spec"], common)
     container["args"] = "THE_OPTIONS"
-    # A recovery from a backup may hold both the volume's state and the backup's.
+    # A recovery must not be killed, and a backup may be larger than a member's store.
     container["resources"]["limits"]["memory"] = f"{2 * cluster.memory_bytes >> 20}Mi"
     text = _manifest(cluster, 'The Job for "Loss of a majority" in the manual.', [job])
     for key, indent, entry in (
