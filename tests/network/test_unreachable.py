@@ -38,6 +38,8 @@ from tests.support.releases import BEFORE_CONNECTION_CHECKS, has_commit
         "followers_that_give_no_evidence mixed",
         "new_address",
         "new_address_needs_no_restart everywhere",
+        "own_name_on_loopback_with_join",
+        "link_local_addresses_on_grpcio",
     ],
 )
 def test_majority_serves_whatever_happens_to_an_address(words, tmp_path):

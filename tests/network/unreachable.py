@@ -16,7 +16,7 @@ from pathlib import Path
 from raftkv.doctor.diagnosis import diagnose
 from tests.nemesis.sandbox import run
 from tests.network.wrong_mtu import IDS, RoutedCluster, build_network, host, limit_links_to
-from tests.support.processes import unexpected_in, wait_until
+from tests.support.processes import Cluster, unexpected_in, wait_until
 from tests.support.releases import BEFORE_CONNECTION_CHECKS
 
 ROUTER = 0
@@ -145,7 +145,7 @@ def no_names_at_any_member(cluster, members=IDS):
     cluster.publish([], members)
     _expect_report(cluster)
     assert cluster.writes("during the outage")
-    assert cluster.get(2, "/readyz")[0] == 200
+    assert [cluster.get(1, "/health")[0], cluster.get(2, "/livez")[0]] == [200, 200]
     cluster.publish(IDS, members)
     _expect_recovery(cluster)
 
@@ -253,6 +253,29 @@ def new_address_needs_no_restart(cluster):
     _give_3_another_address(cluster)
     wait_until(lambda: cluster[3].log.count("follows 1") > before, "it is back")
     assert "restart" not in cluster[3].log
+
+
+# ---- addresses that are easy to get wrong ----------------------------------------------------------------------------
+
+
+def own_name_on_loopback_with_join(cluster):
+    cluster[3].stop()
+    cluster.hosts[3] = "127.0.1.1"
+    cluster.publish(IDS, [3])
+    cluster[3].joins = True
+    cluster.start_node(3)
+    wait_until(lambda: "listens only on 127.0.1.1" in cluster[3].log, "the node warns")
+
+
+def link_local_addresses_on_grpcio(cluster):
+    run("ip", "address", "add", "fe80::1/64", "dev", "lo", "nodad")
+    addresses = "[fe80::1%lo]:7003", "[fe80::1%25lo]:7004"
+    (directory := cluster.directory / "link-local").mkdir()
+    with Cluster(directory, 2, {"TRANSPORT": "grpcio"}, addresses) as other:
+        other.start()
+        with other.client(60) as client:
+            client.set("key", "value")
+            assert client.get("key") == b"value"
 
 
 def main(directory, scenario, *options):
