@@ -193,11 +193,12 @@ class CronSchedule(Schedule):
         `progress.handled`. `makes_up`: a later run is about to begin."""
         while unhandled <= progress.handled and await self._read(claim_suffix(unhandled)) is not None:
             unhandled = self._times.next_after(unhandled)
-        if not makes_up:  # before the write: if its outcome is unknown, the next attempt may find nothing to skip
-            self._recorder.skip(unhandled, progress.handled)
+        last = self._times.latest_between(unhandled - 1, progress.handled)
+        if last is not None and not makes_up:  # first, since a retry of the write may find nothing to skip
+            self._recorder.skip(unhandled, progress.handled, last + self._grace)
         ttl = self._times.next_after(progress.handled) - progress.handled + _PROGRESS_TTL_S
         await self._lock._mark(PROGRESS, progress.encode(), ttl)
-        if (last := self._times.latest_between(unhandled - 1, progress.handled)) is not None:
+        if last is not None:
             first = self._times.show(unhandled)
             runs = f"run of {first}" if last == unhandled else f"runs from {first} to {self._times.show(last)}"
             text = "raftkv: the schedule %s skips the missed %s; it makes up only the latest run, for at most %g s"

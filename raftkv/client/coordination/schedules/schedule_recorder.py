@@ -88,14 +88,14 @@ class ScheduleRecorder:
         """Record the next due time, in seconds since the epoch; 0 if nothing is scheduled."""
         self._update(self._record._replace(next_due=next_due))
 
-    def skip(self, first: float, last: float) -> None:
-        """Note that nobody has claimed the due times from `first` to `last`, and that none is made up. The next call of
-        `expect` records a missed run, if an earlier record has announced one of these times."""
+    def skip(self, first: float, last: float, grace_end: float) -> None:
+        """Note that nobody has claimed the due times from `first` to `last`, and that none is made up after
+        `grace_end`. The next `expect` records a missed run, if an earlier record has announced one of these times."""
         record = self._record
-        for earlier in filter(None, (record, self._hold.predecessor if self._hold else None)):
+        # After a run, the predecessor's due time is outdated, and its claim may have expired during that run.
+        for earlier in filter(None, (record, self._hold.predecessor if self._hold and not self._has_run else None)):
             run = earlier.last_run
-            # A due time that has passed during a run is skipped on purpose, since runs must not overlap.
-            overlaps = run is not None and run.began < earlier.next_due <= run.began + run.duration
+            overlaps = run is not None and grace_end <= run.began + run.duration  # such a skip is intended
             if earlier.times() == record.times() and first <= earlier.next_due <= last and not overlaps:
                 self._record = record._replace(last_run=Run(earlier.next_due, FAILED, record.process, exception=MISSED))
 

@@ -168,6 +168,28 @@ def test_due_time_that_passes_during_a_run_is_not_missed(process, last_run, cloc
     assert last_run().outcome == "succeeded"
 
 
+def test_run_that_outlasts_its_claim_is_not_missed(process, last_run, clock, client, name):
+    def long_run():
+        clock.now = DUE + DAY + 2 * HOUR
+        assert client.delete(f"{name}/20270105T030000Z/tick")
+
+    process(DUE - 3)
+    process(DUE, function=long_run)
+    assert last_run().outcome == "succeeded"
+
+
+@pytest.mark.parametrize("days", [1, 3])
+def test_run_is_missed_if_the_process_has_stopped_after_an_overlapping_run(process, last_run, clock, days):
+    def long_run():
+        clock.now = DUE + DAY + 60
+        raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        process(DUE - 3, DUE, function=long_run)
+    process(DUE + days * DAY + 2 * HOUR)
+    assert (last_run().exception, last_run().began.timestamp()) == (MISSED, DUE + DAY)
+
+
 def test_only_the_latest_of_several_missed_runs_is_made_up(process, caplog):
     assert process(DUE - 1, DUE, expression="* * * * *") == [DUE]
     assert process(DUE + 250, expression="* * * * *") == [DUE + 250]
