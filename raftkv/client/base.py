@@ -156,7 +156,7 @@ class BaseClient:
         follower = self._follower
         if follower is None or (self._driver.is_nested() and not self._cluster.worker.is_inherited()):
             return  # the client's own threads finish the work of the former test
-        if follower.is_moving or follower.has_to_move():
+        if follower.has_to_move() or follower.is_moving:  # in this order, since another thread may begin to move
             call_locked(renewal_lock(), self._move)
 
     def _move(self) -> None:

@@ -148,6 +148,51 @@ def test_clients_of_a_module_use_the_cluster_of_the_adapters(run_tests, tmp_path
 
 
 @slow_test
+def test_client_of_a_module_follows_the_tests_in_threads_callbacks_and_forks(run_tests):
+    output, keys = run_tests(
+        """
+        import multiprocessing, os, queue, pytest
+        from concurrent.futures import ThreadPoolExecutor
+        from raftkv import Client
+
+        client, seen = Client(os.environ["RAFTKV_URL"]), queue.SimpleQueue()
+        mirror = client.mirror("news/", on_change=lambda *_: seen.put(client.get("news/last")))
+        lock = client.lock("lock")
+
+        def write(key):
+            with client.lock(f"lock-{key}"):
+                client.set(key, "1")
+
+        @pytest.fixture(scope="module")
+        def pool():
+            with multiprocessing.get_context("fork").Pool(1) as pool:
+                yield pool
+
+        NAMES = ["tmp_path", "shared_raft_cluster", "raft_cluster", "shared_raft_cluster", "tmp_path"]
+
+        @pytest.mark.parametrize(("number", "name"), [*enumerate(NAMES)])
+        def test_it(request, pool, number, name):
+            request.getfixturevalue(name)
+            keys = [f"test{number}/{each}" for each in range(10)]
+            pool.apply(write, [keys[0]])
+            with multiprocessing.get_context("fork").Pool(1) as fresh:  # inherits the former test's connections
+                fresh.apply(write, [keys[1]])
+            with ThreadPoolExecutor(8) as threads:
+                [*threads.map(write, keys[2:])]
+            assert lock.acquire(timeout=5)  # never released
+            with Client() as own:
+                assert own.keys(f"test{number}/") == [key.encode() for key in keys]
+                own.set("news/last", str(number))
+                while seen.get(timeout=20) != b"%d" % number:
+                    pass
+        """,
+        "-x",
+    )
+    assert "5 passed" in output
+    assert keys == []
+
+
+@slow_test
 def test_client_works_while_a_test_fakes_the_file_system(run_tests):
     output, _ = run_tests(
         """
