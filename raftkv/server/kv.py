@@ -89,18 +89,17 @@ class KV:
             if record is None or len(record) <= SMALL_BYTES:
                 respond(range_of_one_key(backend.encoded_header(revision), key, record))
                 return None
-
-        def read(machine: StateMachine) -> object:
-            header = backend.encoded_header(machine.revision)
-            record = machine.find(key)
-            if record is None or len(record) <= SMALL_BYTES:
-                return range_of_one_key(header, key, record)
-            response = range_response(machine, request)
-            response.header.MergeFromString(header)
-            return response
-
-        backend.read(read, caller, respond, is_serializable, (key,))
+        backend.read(partial(self._read_one_key, request, key), caller, respond, is_serializable, (key,))
         return None
+
+    def _read_one_key(self, request: rpc.RangeRequest, key: bytes, machine: StateMachine) -> object:
+        header = self._backend.encoded_header(machine.revision)
+        record = machine.find(key)
+        if record is None or len(record) <= SMALL_BYTES:
+            return range_of_one_key(header, key, record)
+        response = range_response(machine, request)
+        response.header.MergeFromString(header)
+        return response
 
     def put(self, request: rpc.PutRequest, caller: Caller, respond: Respond) -> None:
         checks.check_put(request)
