@@ -12,9 +12,15 @@ from raftkv.doctor.report import Finding, sentence
 from raftkv.doctor.view import ExaminedCluster, ExaminedMember
 from raftkv.protocol.cluster_ids import TWO_CLUSTERS_ADVICE
 from raftkv.protocol.platforms import PURE_PYTHON, PURE_PYTHON_ADVICE
-from raftkv.protocol.shortages import COPIES_ON_DISK, LOG_RESERVE_BYTES, describe_shortage, shortage_fix
+from raftkv.protocol.shortages import (
+    COPIES_ON_DISK,
+    DIRECTORY_DELETED,
+    DIRECTORY_DELETED_ADVICE,
+    LOG_RESERVE_BYTES,
+    describe_shortage,
+    shortage_fix,
+)
 from raftkv.protocol.units import show_bytes
-from raftkv.storage.interface import DIRECTORY_DELETED, DIRECTORY_DELETED_ADVICE
 
 _LEADER_CHANGES: Final = 5
 """The lowest number of leader changes per hour that is reported. A rolling restart may cause fewer."""

@@ -12,9 +12,10 @@ import threading
 from collections.abc import Callable
 from typing import Final
 
+from raftkv.protocol.shortages import DIRECTORY_DELETED, DIRECTORY_DELETED_ADVICE
 from raftkv.replica.inputs import Input, Wake
 from raftkv.rpc import timed_waits
-from raftkv.storage.interface import DIRECTORY_DELETED, DIRECTORY_DELETED_ADVICE, DirectoryMoved, LogStorage
+from raftkv.storage.interface import DirectoryMoved, LogStorage
 
 log = logging.getLogger("raftkv")
 

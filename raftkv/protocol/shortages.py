@@ -1,4 +1,4 @@
-"""What the node, DOCTOR and BACKUP must agree on about a member that is short of memory or disk space."""
+"""What the node, DOCTOR and BACKUP must agree on about a member that lacks memory, disk space or its directory."""
 
 from __future__ import annotations
 
@@ -20,6 +20,11 @@ NEARLY_FULL: Final = 0.8
 TOLERANCE: Final = 16
 """A limit is kept if it would change by at most 1/TOLERANCE of its value, so that few log entries are needed."""
 RESTART_FIX: Final = "do a rolling restart, which returns the memory that deleted keys have left unusable"
+DIRECTORY_DELETED: Final = "has lost its data directory, which was deleted, so its writes are no longer durable"
+DIRECTORY_DELETED_ADVICE: Final = (
+    "if a majority of the members still have their directories, restart this node, and the leader repairs it; "
+    "otherwise restart no node, stop all programs that write, and save the keys at once with `raftkv EXPORT > FILE`"
+)
 _NAMES: Final = {"memory": "memory", "disk": "disk space"}
 
 

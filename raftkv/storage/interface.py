@@ -24,11 +24,6 @@ from raftkv.version import __version__
 
 REPAIR: Final = "start the node while the other members have a leader, which repairs it; or restore a backup"
 """The advice in errors about a damaged or incomplete directory."""
-DIRECTORY_DELETED: Final = "has lost its data directory, which was deleted, so its writes are no longer durable"
-DIRECTORY_DELETED_ADVICE: Final = (
-    "if a majority of the members still have their directories, restart this node, and the leader repairs it; "
-    "otherwise restart no node, stop all programs that write, and save the keys at once with `raftkv EXPORT > FILE`"
-)
 
 
 class StorageError(Exception):
