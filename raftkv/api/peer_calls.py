@@ -39,15 +39,17 @@ from raftkv.peers.snapshot_protocol import offer_from_wire
 from raftkv.peers.snapshot_receiver import SnapshotReceiver
 from raftkv.protocol.addresses import AddressError, check_address
 from raftkv.raft.messages import AppendEntries, InstallSnapshotReply, Reply
-from raftkv.replica.inputs import SeemsStopped, Served
+from raftkv.replica.comparison import HashRequest
+from raftkv.replica.inputs import ReplicaCaller, SeemsStopped, Served
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import AnyCall, fail_call
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.loop import Loop
 from raftkv.rpc.methods import BlockingStream
 from raftkv.server.directory import Directory
-from raftkv.server.host import BlockingCaller, Host, Slot, time_to_wait
+from raftkv.server.host import BlockingCaller, Slot, time_to_wait
 from raftkv.server.limits import ONLY_MEMBERS, invalid
+from raftkv.server.server import Server
 from raftkv.wire import raft_pb2 as wire
 
 Decoded = TypeVar("Decoded")
@@ -73,11 +75,21 @@ class PeerCalls:
     """Checks the requests of other members, and passes them to the algorithm. The methods that take a call may raise
     RpcError."""
 
-    def __init__(self, host: Host, timeout: float, receiver: SnapshotReceiver, needs_proof: Callable[[], bool]) -> None:
+    def __init__(
+        self,
+        server: Server,
+        timeout: float,
+        receiver: SnapshotReceiver,
+        request_hash: Callable[[int, HashRequest, ReplicaCaller], None],
+        needs_proof: Callable[[], bool],
+    ) -> None:
         """`timeout`: seconds that another member may be silent. `receiver` gets the snapshots of leaders.
+        `request_hash` takes a peer's request for the hash of this member's state, and gives the caller a HashReply.
         `needs_proof` says whether only connections with a member's certificate get a response."""
-        self._host = host
+        self._server = server
+        self._host = server.host
         self._receiver = receiver
+        self._request_hash = request_hash
         self.needs_proof = needs_proof
         self._waiting: dict[int, Callable[[Reply | None], None]] = {}
         """Number of the call -> function that takes the reply, or None if there will be none. Single operations on a
@@ -163,7 +175,7 @@ class PeerCalls:
         admitted = hash_request_from_wire(request, self._host.membership)
         if admitted is not None:
             caller = BlockingCaller()
-            self._host.compare_state(request.identity.sender, admitted, caller)
+            self._request_hash(request.identity.sender, admitted, caller)
             if isinstance(outcome := caller.wait(time_to_wait(call, _LONGEST_WAIT_S)), Served):
                 reply = outcome.value
                 return wire.CompareStateReply(index=reply.index, hash=reply.hash, is_busy=reply.is_busy)
@@ -212,7 +224,7 @@ class PeerCalls:
             reply,
             membership.incarnation,
             membership.directory_joined,
-            self._host.wants_commits,
+            self._server.wants_commits,
             int(time.time() * 1000),
             self.budget,
         )

@@ -16,11 +16,9 @@ from raftkv.protocol import clock
 from raftkv.protocol.cluster_ids import etcd_id_of
 from raftkv.protocol.versions import cluster_supports
 from raftkv.raft.types import SnapshotMeta
-from raftkv.replica.comparison import HashRequest
-from raftkv.replica.inputs import Input, Reachable, ReplicaCaller, Unreachable
+from raftkv.replica.inputs import Input, Reachable, Unreachable
 from raftkv.replica.replica import Replica
 from raftkv.server.host import HostMonitor
-from raftkv.server.server import Server
 from raftkv.storage.interface import LogStorage, SnapshotReader
 from raftkv.wire import raft_pb2 as wire
 
@@ -28,10 +26,8 @@ from raftkv.wire import raft_pb2 as wire
 class MemberHost:
     """Implements `server.host.Host`, which describes the methods, and `snapshot_sender.SenderHost`."""
 
-    # These parts are built on the host, so `NodeRuntime` sets them afterwards.
-    server: Server
     monitor: HostMonitor
-    compare_state: Callable[[int, HashRequest, ReplicaCaller], None]
+    """The monitor measures the parts that are built on the host, so `NodeRuntime` sets it afterwards."""
 
     def __init__(
         self,
@@ -67,10 +63,6 @@ class MemberHost:
     @property
     def membership(self) -> Membership:
         return self.peers.membership
-
-    @property
-    def wants_commits(self) -> bool:
-        return self.server.wants_commits
 
     def database_bytes(self) -> int:
         return self.state.state_bytes + (self.state.history.size if self._config.db_size_with_history else 0)

@@ -19,7 +19,8 @@ log = logging.getLogger("raftkv")
 
 
 class DeferredHooks:
-    """Hooks that do nothing until they have a `target`. A node replays its log before it builds its other parts."""
+    """Hooks that do nothing until they have a `target`. A node replays its log before it builds its other parts, and
+    can't replace the state machine's hooks afterwards, since the indexes keep the `pause` that they were built with."""
 
     def __init__(self) -> None:
         self.target = NO_HOOKS

@@ -169,7 +169,7 @@ class NodeRuntime:
         self._snapshots = SnapshotSenders(host, config.peer_timeout, log.info, self._fail)
         self._fitting: Fitting = Fitting(config, storage, self._replica, host, self._receiver, self._file_system)
         limits = service_limits(config, memory_limit())
-        self.server = host.server = Server(
+        self.server = Server(
             host,
             limits,
             config.election_timeout,
@@ -181,7 +181,10 @@ class NodeRuntime:
             # Spare memory counts only with the default limit: one that the operator has set may rely on swap space.
             lambda: headroom.spare_memory if limits.default_state_bytes else math.inf,
         )
-        self._peer_calls = PeerCalls(host, config.peer_timeout, self._receiver, listener.needs_proof)
+        self._checks: ChecksThread = ChecksThread(self.server, self._replica, storage, config, self._fail)
+        self._peer_calls = PeerCalls(
+            self.server, config.peer_timeout, self._receiver, self._checks.respond, listener.needs_proof
+        )
         self.apis = Apis(
             config,
             self.server,
@@ -191,8 +194,6 @@ class NodeRuntime:
             lambda: self._monitor.reachability(),
         )
         self._peers.announce = self.apis.announce
-        self._checks: ChecksThread = ChecksThread(self.server, self._replica, storage, config, self._fail)
-        host.compare_state = self._checks.respond
         self._directory = DirectoryMonitor(storage, self.lock.delegate, self._fail)
 
     def _build_monitor(self) -> None:

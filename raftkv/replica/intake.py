@@ -37,7 +37,8 @@ has replaced are being deleted."""
 
 class Intake:
     """The held inputs. The replica's driver calls `admit` before each round, and `end_round` after it and its deferred
-    sync. Only the holder of the replica's lock may call the methods."""
+    sync. Within the round, the replica calls `blocks` and `unblock`. Only the holder of the replica's lock may call the
+    methods."""
 
     def __init__(self, raft: Raft, machine: StateMachine, headroom: Headroom) -> None:
         self._raft = raft
@@ -48,6 +49,7 @@ class Intake:
 
         self.gathering = Gathering()
         self.may_gather = True
+        """Only the simulator turns this off, so that its older seeds still replay the same runs."""
         self._gathers = False
         self._durable_index = 0
         """Whether the current round gathers writes, and the durable index at its start."""

@@ -8,8 +8,7 @@ from typing import Final, Generic, Protocol, TypeVar
 from raftkv.peers.conversion import WireRequest
 from raftkv.peers.membership import Membership
 from raftkv.protocol.operations import Operation
-from raftkv.replica.comparison import HashRequest
-from raftkv.replica.inputs import Input, Outcome, ReplicaCaller
+from raftkv.replica.inputs import Input, Outcome
 from raftkv.replica.replica import ReplicaStatus
 from raftkv.rpc import timed_waits
 from raftkv.rpc.call import AnyCall
@@ -77,11 +76,6 @@ class Host(Protocol):
         """Whether this member leads, as far as it knows."""
 
     @property
-    def wants_commits(self) -> bool:
-        """Whether the leader should tell this member each new commit index at once, because the member has watches or
-        has recently had calls of etcd's API."""
-
-    @property
     def etcd_api_enabled(self) -> bool:
         """Whether the log has the limits of the history, which the requests of etcd's API need."""
 
@@ -116,9 +110,6 @@ class Host(Protocol):
 
     @property
     def monitor(self) -> HostMonitor: ...
-
-    def compare_state(self, sender: int, request: HashRequest, caller: ReplicaCaller) -> None:
-        """Pass on a peer's request for the hash of this member's state. `caller` gets a HashReply."""
 
     def lacks_space_for(self, operation: Operation) -> bool:
         """Whether this node leads, and the operation would fail now with NO_SPACE. Does not need the replica's lock."""

@@ -100,7 +100,6 @@ class FakeHost:
         self.leader_id = 1
         self.term = 1
         self.has_lease = False
-        self.wants_commits = False
         self.etcd_api_enabled = False
         self.guesses_space = True
         self.submit_instead: Callable[[Input], None] | None = None
@@ -346,8 +345,8 @@ def fake_node(
     )
     host.machine = StateMachine(Hooks(auth_changed=lambda: guard.check_open_calls()))
     receiver = SnapshotReceiver(host, IncomingSnapshot(lambda: storage.begin_snapshot()), notes.append)
-    peer_calls = host.peer_calls = PeerCalls(host, 5.0, receiver, server.needs_proof)
     core = Server(host, limits, 1.0, server.run_call)
+    peer_calls = host.peer_calls = PeerCalls(core, 5.0, receiver, lambda *_: None, server.needs_proof)
     peers = PeerApi(peer_calls, server, core.directory)
     guard = Guard(core)
     native = NativeApi(core, guard, server)

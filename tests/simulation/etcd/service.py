@@ -249,10 +249,6 @@ class Service:
     def state(self) -> StateMachine:
         return self._replica.machine
 
-    @property
-    def wants_commits(self) -> bool:
-        return self._server.wants_commits
-
     def submit(self, item: Input) -> None:
         self._member.bring(item)
 
