@@ -34,31 +34,27 @@ class DirectoryMonitor:
         self._fail = fail
         self._had_moved = False
         self._had_lost_files = False
-        self.is_deleted = False
-        """Whether the directory was deleted. The node keeps running, since its memory may be the last copy."""
         self._stopped = timed_waits.event()
-        self._thread = threading.Thread(target=self._run, name="directory", daemon=True)
 
     def start(self) -> None:
-        self._thread.start()
+        threading.Thread(target=self._run, name="directory", daemon=True).start()
 
     def close(self) -> None:
+        """End the checks, without waiting for one that may hang."""
         self._stopped.set()
-        if self._thread.is_alive():
-            self._thread.join(_INTERVAL_S)
 
     def _run(self) -> None:
         try:
-            while not self.is_deleted and not self._stopped.wait(_INTERVAL_S):
+            while not self._stopped.wait(_INTERVAL_S):
+                if self._storage.is_deleted():
+                    # The node keeps running, since its memory may be the last copy of the data.
+                    log.critical("%s; %s", DIRECTORY_DELETED, DIRECTORY_DELETED_ADVICE)
+                    return
                 self._check()
         except BaseException as error:
             self._fail(error)
 
     def _check(self) -> None:
-        if self._storage.is_deleted():
-            self.is_deleted = True
-            log.critical("%s; %s", DIRECTORY_DELETED, DIRECTORY_DELETED_ADVICE)
-            return
         try:
             self._storage.refuse_moved()
         except DirectoryMoved:

@@ -582,6 +582,7 @@ def test_most_important_finding_comes_first():
         ('raftkv_peer_state_differs{peer="3"}', ("critical", "state_differs", [3])),
         ("raftkv_state_disputed", ("critical", "state_disputed", [2])),
         ("raftkv_damaged_files_total", ("warning", "damaged_file", [2])),
+        ("raftkv_data_directory_deleted", ("critical", "directory_deleted", [2])),
         ("raftkv_damaged_folders", ("warning", "damaged_file", [2])),
     ],
 )
