@@ -123,13 +123,21 @@ class LeaseTimeline:
         return next(at for at, each in enumerate(self._scenes) if each.states[self._new.id].leads(self._new.term))
 
     def _votes(self) -> dict[int, int]:
-        """Return the nodes that voted for the new leader before it was elected, each with the position of that vote."""
+        """Return the nodes whose votes elected the new leader, each with the position of that vote.
+
+        A vote that had not arrived by then is left out: the new leader could not know of that voter's promise.
+        """
+        new = self._new
         votes: dict[int, int] = {}
+        arrived = {new.id}
         for at, scene in enumerate(self._scenes[: self._election() + 1]):
             for id, state in scene.states.items():
-                if (state.term, state.vote) == (self._new.term, self._new.id):
+                if (state.term, state.vote) == (new.term, new.id):
                     votes.setdefault(id, at)
-        return votes or {self._new.id: self._election()}
+            message = scene.message
+            if message and scene.step[:2] == ("vote_reply", new.id) and message.request.term == new.term:
+                arrived.add(message.sender)
+        return {id: at for id, at in votes.items() if id in arrived} or {new.id: self._election()}
 
     def _restarts(self, answer: Answer) -> list[int]:
         """Return the positions at which the follower restarted between this answer and the commit."""

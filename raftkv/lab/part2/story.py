@@ -10,7 +10,7 @@ from raftkv.lab.cluster import Step
 from raftkv.lab.interface import FOLLOWER, Entry, Saved, is_entry
 from raftkv.lab.notation import show_value
 from raftkv.lab.part2.cluster import HEARTBEAT_MS, LEASES, RATES, SESSIONS, SNAPSHOTS, STAGES, Cluster
-from raftkv.lab.part2.interface import InstallSnapshot, Server, Snapshot, copy_of
+from raftkv.lab.part2.interface import InstallSnapshot, Snapshot, copy_of
 from raftkv.lab.part2.lease_timeline import LeaseTimeline, Moment
 from raftkv.lab.program import Program
 from raftkv.lab.properties import State, Violation
@@ -22,7 +22,7 @@ class Story(first.Story, Cluster):
         self._moments: list[Moment] = []
         """The time at which each scene begins."""
         self._altered_snapshots: dict[int, Snapshot] = {}
-        """For each node, its snapshot as `on_apply` last left it after changing its state, but not its index."""
+        """For each node, its snapshot as `on_apply` last left it after changing its state in place."""
 
     def take(self, step: Step) -> None:
         self._moments.append(Moment(self.true_ms, {id: self.clock(id) for id in self.ids}))
@@ -44,11 +44,12 @@ class Story(first.Story, Cluster):
 
     def _handle(self, kind: str, id: int, *arguments: object) -> Any:
         """Also notice a snapshot that changes with the live data. The harm shows only on a node that loads it."""
-        before = _snapshot_of(self.node(id))
+        snapshot = getattr(self.node(id), "snapshot", None)
+        before = _copy(snapshot)
         saved = self.hosts[id].saved_snapshot
         result = super()._handle(kind, id, *arguments)
-        after = _snapshot_of(self.node(id))
-        if kind == "apply" and before and after and before.index == after.index and before.state != after.state:
+        after = _copy(snapshot)  # of the same object: a node may rightly replace its snapshot with another
+        if kind == "apply" and before and after and before.state != after.state:
             self._altered_snapshots[id] = after
         used = [request.snapshot for _, request in self.effects(id).sent if isinstance(request, InstallSnapshot)]
         if self.hosts[id].saved_snapshot is not saved:
@@ -110,8 +111,8 @@ class Story(first.Story, Cluster):
         """Give no such hint: the state machine and its sessions rightly outlast a term."""
 
 
-def _snapshot_of(node: Server) -> Snapshot | None:
-    """Return a copy of the node's snapshot, or None if the attribute holds something else."""
+def _copy(snapshot: object) -> Snapshot | None:
+    """Return a copy of a node's snapshot, or None if the attribute holds something else."""
     with suppress(TypeError):
-        return copy_of(getattr(node, "snapshot", None))
+        return copy_of(snapshot)
     return None

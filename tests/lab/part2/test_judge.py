@@ -76,13 +76,13 @@ def test_stale_read_names_a_missing_no_op_only_if_it_is_missing(name, is_named):
     assert ("has not yet committed an entry of its own term" in mistake) == is_named
 
 
-def stale_read(source, steps):
+def stale_read(source, steps, size=3):
     """Replay steps of stage 5, each given as `kind node peer`, or as `wait ms`."""
     parsed = [
         [kind, 0, 0, int(rest[0]), None] if kind == "wait" else [kind, *map(int, [*rest, 0][:2]), 0, None]
         for kind, *rest in map(str.split, steps.split(","))
     ]
-    return check(source, replay=parse_story(json.dumps({"format": 1, "stage": 5, "size": 3, "steps": parsed})))
+    return check(source, replay=parse_story(json.dumps({"format": 1, "stage": 5, "size": size, "steps": parsed})))
 
 
 ELECTS_S1 = "wait 3000, election_timeout 1, request_vote 2 1, vote_reply 1 2, append_entries 2 1"
@@ -139,6 +139,21 @@ def test_stale_read_lists_the_intervals_of_the_lease():
     assert len(verdict.intervals) == len(lines)
 
 
+def test_stale_read_does_not_blame_a_vote_that_the_new_leader_never_got():
+    steps = [
+        "wait 3000, election_timeout 1, request_vote 2 1, vote_reply 1 2, request_vote 3 1, vote_reply 1 3",
+        *(f"append_entries {id} 1" for id in (2, 3, 4, 5)),
+        "append_reply 1 2, append_reply 1 3, crash 3, crash 4, crash 5, wait 200, election_timeout 5, request_vote 2 5",
+        *(f"request_vote {id} 5, vote_reply 5 {id}" for id in (3, 4)),
+        "write 5",
+        *(f"append_entries {id} 5, append_reply 5 {id}" for id in (3, 4)),
+        "read 1",
+    ]
+    verdict = stale_read(WRONG["restart_forgets_the_promise"], ", ".join(steps), size=5)
+    assert verdict.mistake.endswith("its voter S3 had answered S1, by the clock of S3. S3 had restarted in between.")
+    assert "from its election by S3, S4 and S5," in verdict.text
+
+
 def test_stale_read_without_a_majority_says_so():
     source = edited("has_lease and self.term_at(self.commit_index) == self.current_term", "True", source=SOLUTION)
     steps = f"{ELECTS_S1}, append_entries 3 1, wait 3000, {ELECTS_S3}, {COMMITS_ON_S3}, read 1"
@@ -166,6 +181,27 @@ def test_promise_of_a_node_that_has_never_voted_is_tried_with_other_seeds(seed):
 def test_snapshot_that_shares_the_live_data_gets_a_hint_for_its_sender(name, is_shared):
     hints = [hint for hint in check(WRONG[name], 7).hints if "share a dict with the live data" in hint]
     assert [hint.partition(" in step")[0] for hint in hints] == ["Hint for S1"] * is_shared
+
+
+COMPUTED_SNAPSHOT = """
+    @property
+    def snapshot(self):
+        if self.last_applied <= self.stored.index:
+            return self.stored
+        return Snapshot(self.last_applied, self.term_at(self.last_applied), (dict(self.data), dict(self.sessions)))
+
+    @snapshot.setter
+    def snapshot(self, snapshot):
+        self.stored = snapshot
+"""
+
+
+@slow_test
+def test_snapshot_that_is_copied_from_the_live_data_at_each_use_gets_no_hint():
+    story = parse_story(check(WRONG["snapshot_shares_the_data"], 7).story)
+    verdict = check(SOLUTION + COMPUTED_SNAPSHOT, replay=story)
+    assert verdict.has_passed, verdict.text
+    assert verdict.hints == []
 
 
 @long_test
