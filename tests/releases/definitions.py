@@ -6,6 +6,7 @@ is its file and its name, such as `state/store.py: Store.put` or `state/operatio
 
 import ast
 import re
+import zlib
 from collections import defaultdict
 from functools import cache
 
@@ -76,6 +77,25 @@ def definitions_in(source):
 def definitions_of(sources):
     """Return the code of each definition, by its place. `sources` has the text of each file."""
     return {f"{file}: {name}": code for file, text in sources.items() for name, code in definitions_in(text).items()}
+
+
+def checksum(codes):
+    """Return a checksum of the definitions' trees, since the text from `ast.unparse` differs between Pythons."""
+    nodes = [
+        (type(node).__name__, len([*ast.iter_child_nodes(node)]), *map(ascii, _plain_fields(node)))
+        for code in codes
+        for node in ast.walk(_parsed(code))
+    ]
+    return f"{zlib.crc32(repr(nodes).encode()):08x}"
+
+
+def _parsed(code):
+    """Parse a definition. Each block gets a `pass`, since it may be empty without its docstring or its own `pass`."""
+    return ast.parse(re.sub(r"(?m)^( *)(?!match )\S.*:$", r"\g<0>\n\1    pass", code))
+
+
+def _plain_fields(node):
+    return [value for _, value in ast.iter_fields(node) if isinstance(value, str | bytes | int | float)]
 
 
 @cache

@@ -4,20 +4,28 @@ The replay finds a changed rule only if some test's input reaches it. This compa
 """
 
 import difflib
+import re
+from typing import NamedTuple
 
 import pytest
 
-from tests.releases.definitions import definitions_of, state_machine_in
+from tests.releases.definitions import checksum, definitions_of, state_machine_in
 from tests.releases.test_constants import constants_of
 from tests.support.releases import LAST_RELEASE, ROOT, program_of
 
 HARMLESS = {
-    "state/activity.py: Activity.__init__": "adds a measured time, which only decides when a member saves a snapshot",
-    "state/quotas/admission.py: _reserve": "calls reserve_for_results, which has the same expression",
+    "state/activity.py: Activity.__init__ 0e0377fb": "adds a measured time, which only decides when to save a snapshot",
+    "state/quotas/admission.py: _reserve b7993010": "calls reserve_for_results, which has the same expression",
 }
 """The definitions that differ from the last release's, each with one line on why no replica can diverge, such as
-`"state/sorting.py: is_unsorted": "only decides when the keys are sorted"`. If you change a listed one again, check its
-reason. Empty this when `LAST_RELEASE` changes."""
+`"state/sorting.py: is_unsorted 1a2b3c4d": "only decides when the keys are sorted"`. The test prints the key. It ends
+with a checksum, so that a reason does not cover later changes. Empty this when `LAST_RELEASE` changes."""
+
+
+class Difference(NamedTuple):
+    diff: str
+    checksum: str
+    """Of the definition as it is now, and of the new definitions that it uses."""
 
 
 def sources_of(project):
@@ -34,10 +42,11 @@ def name_of(place):
 
 
 def differences(released, present):
-    """Return a diff for each definition of the released state machine that has changed or is gone. The arguments have
-    the text of each file. A definition may move to another file, with its name.
+    """Return a Difference for each definition of the released state machine that has changed or is gone. The arguments
+    have the text of each file. A definition may move to another file, with its name.
 
-    New code runs only if a released definition has changed to call it, or if it is a method that overrides another.
+    Released code can reach new code without a change of its own: a method that overrides another, a row of a table, or
+    a definition that takes the name of a released one. These are differences too.
     """
     then = state_machine_in(of_state_machine(released))
     edited = {file: text for file, text in present.items() if text != released.get(file)}
@@ -51,11 +60,31 @@ def differences(released, present):
         if now.get(place) != code and (place in now or (name_of(place), code) not in moved)
     ]
     members = {place.rpartition(".")[2] for place in then if "." in name_of(place)}
-    for place in added:
+    tables = {name_of(place).partition("[")[0] for place in then if "[" in place}
+    names = {*map(name_of, then)}
+    unchanged = {(name_of(place), code) for place, code in then.items()}
+    for place, code in of_state_machine(added).items():
         owner, _, member = place.rpartition(".")
-        if owner in then and (member in members or member.startswith("__")):
+        name = name_of(place)
+        overrides = owner in then and (member in members or member.startswith("__"))
+        if overrides or ((name in names or name.partition("[")[0] in tables) and (name, code) not in unchanged):
             changed.append(place)
-    return {place: _diff(then.get(place, ""), now.get(place, "")) for place in changed}
+    codes = {place: now.get(place, "") for place in changed}
+    return {
+        place: Difference(_diff(then.get(place, ""), code), checksum(_with_new_code(code, of_state_machine(added))))
+        for place, code in codes.items()
+    }
+
+
+def _with_new_code(code, added):
+    """Return the code, followed by the added definitions whose names it uses, directly or through others."""
+    codes = [code]
+    for each in codes:
+        words = {*re.findall(r"\w+", each)}
+        for place, new in sorted(added.items()):
+            if name_of(place).partition("[")[0].rpartition(".")[2] in words and new not in codes:
+                codes.append(new)
+    return codes
 
 
 def _diff(old, new):
@@ -71,13 +100,14 @@ def test_state_machine_has_the_code_of_the_last_release(tmp_path):
     changed = differences(released, sources_of(ROOT))
     for place in constants_of(release):  # test_constants.py has their reasons
         changed.pop(place, None)
-    unexplained = [f"{place}\n{diff}" for place, diff in changed.items() if not HARMLESS.get(place)]
+    diffs = {f"{place} {each.checksum}": each.diff for place, each in changed.items()}
+    unexplained = [f"{key}\n{diff}" for key, diff in diffs.items() if not HARMLESS.get(key)]
     advice = (
         "Say in HARMLESS in this file why no replica can diverge. If a result or the replicated state changes, that "
         'needs a new version first: see "Changing an effect" in docs/maintaining/extending.md.'
     )
     assert not unexplained, "\n".join(["A member of the last release may diverge:", *unexplained, advice])
-    assert HARMLESS.keys() <= changed.keys(), "remove the definitions that no longer differ from HARMLESS"
+    assert HARMLESS.keys() <= diffs.keys(), "remove the keys that match no difference from HARMLESS"
 
 
 RELEASE = {
@@ -109,7 +139,9 @@ EFFECTS = {1: Store.fits}
         ("first: int", "first: float", None),
         ("class Other:", "class Other:\n    size: int", None),
         ("unused(): return 1", "unused(): return 2", None),
-        ("{1: Store.fits}", "{1: Store.fits, 2: new}\ndef new(): return 1", None),
+        ("{1: Store.fits}", "{1: Store.fits}\ndef new(): return 1", None),
+        ("{1: Store.fits}", "{1: Store.fits, 2: Other.reap}", "state/a.py: EFFECTS[2]"),
+        ("from raftkv.protocol.c import ends", "def ends(key): return True", "protocol/b.py: ends"),
         ("size < limit", "size <= limit", "state/a.py: Store.fits"),
         ("    def fits", "    @cache\n    def fits", "state/a.py: Store.fits"),
         ("first: int\n    second: int = 0", "second: int = 0\n    first: int", "state/a.py: Store"),
@@ -129,7 +161,22 @@ def test_only_a_change_to_code_that_the_state_machine_uses_is_reported(old, new,
     assert [*differences(RELEASE, present)] == ([reported] if reported else [])
 
 
-@pytest.mark.parametrize(("method", "reported"), [("endswith", []), ("startswith", ["protocol/c.py: ends"])])
+@pytest.mark.parametrize(
+    ("old", "new", "is_covered"),
+    [("Whether it fits", "Fits", True), ("size < most", "size <= most", False), ("MOST = 5", "MOST = 6", False)],
+)
+def test_reason_covers_no_later_change_of_a_definition_or_of_its_new_helpers(old, new, is_covered):
+    first = RELEASE["state/a.py"].replace("size < limit", "size < most()") + "def most(): return MOST\nMOST = 5"
+    before, after = (
+        differences(RELEASE, {**RELEASE, "state/a.py": text})["state/a.py: Store.fits"].checksum
+        for text in (first, first.replace(old, new))
+    )
+    assert (before == after) == is_covered
+
+
+@pytest.mark.parametrize(
+    ("method", "reported"), [("endswith", []), ("startswith", ["protocol/c.py: ends", "protocol/d.py: ends"])]
+)
 def test_moved_function_is_reported_only_if_it_has_also_changed(method, reported):
     present = {**RELEASE, "protocol/b.py": RELEASE["protocol/b.py"].replace("protocol.c", "protocol.d")}
     present["protocol/d.py"] = present.pop("protocol/c.py").replace("endswith", method)
