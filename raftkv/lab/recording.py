@@ -60,6 +60,7 @@ def recording(story: Story, violation: Violation | None) -> dict[str, Any] | Non
         "title": title,
         "is_untimed": True,
         "rule": separator + rule,
+        "notes": "\n".join([*story.interval_lines(), *story.hints(violation)]).strip(),
         "plan": f"Node 1 is S1, and so on. {timing} is shown for a second.",
         "trace": "\n".join(each.text for each in scenes),
         "entries": entries,

@@ -284,6 +284,9 @@ class Story(Cluster):
         for id, state in self.states.items():
             yield f"  S{id}: {'stopped as ' * (id in self.stopped)}{_show_node(state, self._details())}"
         yield ""
+        yield from self.interval_lines()
+
+    def interval_lines(self) -> Iterator[str]:
         if self.intervals:
             yield "The intervals on which the lease rests, in true time since the first step:"
             yield from map(_show_interval, self.intervals)

@@ -105,6 +105,7 @@
     violation
       ? element("p", { class: "violation" }, `${violation.details.text} ${recording.rule ?? ""} `, element("button", { type: "button", onclick: () => goToEvent(violation) }, "Go to the violation"))
       : "",
+    recording.notes ? element("p", { class: "notes" }, recording.notes) : "",
     element("div", { class: "scrubber" }, player.label, element("div", { class: "track" }, overview(), player.slider)),
     player.bar,
     element("form", { class: "bar", onsubmit: find }, filters, search),

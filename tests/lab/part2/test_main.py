@@ -78,6 +78,20 @@ def test_stage_builds_only_on_the_first_four_and_its_story_becomes_a_page(capsys
 
 
 @slow_test
+@pytest.mark.parametrize(
+    ("name", "stage", "cause"),
+    [
+        ("restart_forgets_the_promise", "5", "ms, it restarts"),
+        ("snapshot_shares_the_data", "7", "share a dict with the live data"),
+    ],
+)
+def test_page_has_the_intervals_and_the_hints_of_the_story(name, stage, cause):
+    Path("more.py").write_text(WRONG[name])
+    assert main(["check", "more.py", "--stage", stage, "--page", "page.html"]) == 1
+    assert cause in Path("page.html").read_text("utf-8")
+
+
+@slow_test
 def test_lease_that_fails_stage_4_has_a_story_with_clocks_and_no_pass_for_that_stage(capsys):
     Path("more.py").write_text(WRONG["endless_lease"])
     assert main(["check", "more.py", "--json"]) == 1
