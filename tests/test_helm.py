@@ -274,6 +274,7 @@ def test_notes_warn_of_too_little_memory_or_storage(tmp_path, values, warned):
         ({"podLabels": {"app": "shop"}}, "selectors use this label"),
         ({"podLabels": {"job-name": "shop"}}, "selectors use this label"),
         ({"networkPolicy": {"clientsFrom": [{"namespace": "shop"}]}}, "namespace"),
+        ({"networkPolicy": {"clientsFrom": [{"namespaceSelector": {"team": "shop"}}]}}, "matchLabels"),
         ({"founders": 2}, "/founders"),
         ({"addedMembers": 3}, "/addedMembers"),
         ({"replicas": 5}, "replicas"),
