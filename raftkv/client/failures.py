@@ -143,7 +143,8 @@ _ADVICE: Final = {
     "connection: certificate expired": "renew the client's certificate, or check the server's clock",
     "certificate required": "give a client's certificate and its key (cert and key, --cert and --key)",
     "handshake failure": "it may ask for a client's certificate (cert and key, --cert and --key)",
-    "unknown ca": "give a client's certificate that was signed by a CA in the server's TLS_CA",
+    "unknown ca": "give a client's certificate that was signed by a CA in the server's TLS_CA, "
+    "or append its intermediate CAs to its file",
     "needs TLS": "give the CA certificate that signed the server's certificate (ca, --cacert), "
     "or a profile (profile, --profile)",
     _HANDSHAKE_ENDED: _CHECK_THE_PATH,

@@ -6,7 +6,7 @@ import math
 import os
 import time
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -68,6 +68,10 @@ def _parsed(encoded: Iterable[bytes]) -> Iterator[Fields]:
             yield parse_der(der)
 
 
+def _ends_with_a_ca(chain: Sequence[bytes], expiry: Expiry) -> bool:
+    return any(ca.not_after == expiry.end for ca in _parsed(chain[1:]))
+
+
 def _check_member(member: ExaminedMember) -> Iterator[Finding]:
     now = _now(member)
     report = member.reply.certificates
@@ -80,9 +84,11 @@ def _check_member(member: ExaminedMember) -> Iterator[Finding]:
         listed = ", ".join(f"{setting} {_expires(expiry.end - now)}" for setting, expiry in near.items())
         level = CRITICAL if any(now > expiry.critical for expiry in near.values()) else WARNING
         option = "--replace-cas trust" if any(setting.endswith("_CA") for setting in near) else "--renew"
-        sides = (report.for_members if setting.startswith("PEER_") else report.for_clients for setting in near)
+        sides = [report.for_members if setting.startswith("PEER_") else report.for_clients for setting in near]
         how = _how_to_renew(_parsed(der for side in sides for der in side.chain[:1]), option)
         advice = f"Replace the files {how}; the node reloads them automatically."
+        if any(_ends_with_a_ca(side.chain, expiry) for side, expiry in zip(sides, near.values(), strict=True)):
+            advice += " What expires is a CA in the certificate's chain, so renew that CA first."
         yield Finding.of("certificate", f"{member.name}: {listed}", advice, [member.id], level=level)
     for reason in dict.fromkeys([*report.for_clients.refused, *report.for_members.refused]):
         advice = "Correct the files before the node restarts, since it may not start with them."

@@ -95,7 +95,17 @@ def test_certificates_of_one_day_are_reported_in_their_last_quarter(site, hours,
     expected = [(level, "certificate"), (level, "client_certificate")] if level else []
     assert [(each.level, each.name) for each in found] == expected
     assert all(re.search("expires in (5 hours|6 minutes)", each.problem) for each in found)
-    assert not any("raftkv setup" in each.mend for each in found)
+    assert not any("raftkv setup" in each.mend or "renew that CA" in each.mend for each in found)
+
+
+def test_intermediate_ca_that_expires_before_the_certificate_is_named_as_the_cause(site):
+    team = Authority(site.folder, "team", site.authority, days=0.001)
+    cert, key = team.issue_aged("node", 1, 50, LOCAL)
+    site.own.cert.write_bytes(cert.read_bytes() + team.ca.read_bytes())
+    key.replace(site.own.key)
+    wait_until(lambda: "TLS_CERT expires in" in str(site.findings()), "the node has reloaded")
+    [finding] = (each for each in check_certificates(look(site.root)) if each.name == "certificate")
+    assert "renew that CA first" in finding.mend
 
 
 def test_expired_profile_that_no_member_has_seen_is_named(site):

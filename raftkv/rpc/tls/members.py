@@ -146,6 +146,8 @@ class MemberTls:
         except ssl.SSLError as error:
             raise_if_early(error, self.pair.certificate)
             fix = f"name a valid certificate for server and client use, of a CA in {self._ca_certs.name}"
+            if "local issuer" in why_refused(error):
+                fix += ", or append its intermediate CAs to the file"
             text = f"other members would refuse the certificate: {why_refused(error)}; {fix}"
             if self.client_pair != self.pair:
                 text += f" (the fault may also be in {self.client_pair.certificate.name})"

@@ -96,6 +96,7 @@ def test_errors_name_the_cause_and_what_to_do(authority, tmp_path):
         certificates = {
             "renew the client's certificate": late,
             "signed by a CA in the server's TLS_CA": foreign.issue("alice"),
+            "append its intermediate CAs": Authority(tmp_path, "team", authority).issue("alice"),
         }
         for text, (cert, key) in certificates.items():
             assert text in failure(address, ca=authority.ca, cert=cert, key=key)

@@ -100,6 +100,12 @@ def test_intermediate_ca_is_trusted_without_its_root(authority: Authority, files
         assert caller(server, ClientTls(team.ca, *team.issue("alice"))) is False
 
 
+def test_chain_without_its_intermediate_ca_is_refused_with_the_fix(authority: Authority, tmp_path: Path) -> None:
+    own = Authority(tmp_path, "team", authority).issue("member", names=(NAME,))
+    with pytest.raises(TlsError, match="append its intermediate CAs"):
+        member_tls(authority, own)
+
+
 def by_host(authority: Authority, *names: str, may_be_plain: bool = False) -> MemberTls:
     files = authority.issue("kv1", names)
     pair = Pair(PemFile("cert", files.cert), PemFile("key", files.key))
