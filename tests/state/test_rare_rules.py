@@ -126,6 +126,15 @@ def test_store_without_a_reserve_admits_only_the_expiring_marker_of_a_schedule(s
     assert result.status is (Status.DONE if is_admitted else Status.FAILED)
 
 
+def test_return_without_an_id_gives_back_the_job_whose_key_sorts_first():
+    machine = workplace()
+    machine.put_jobs(b"2", b"1", b"3")
+    for _ in range(3):
+        machine.take(lease=7)
+    assert run(machine, ops.ReturnJob(b"q", 7)) == DONE
+    assert [id for id in (b"1", b"2", b"3") if machine.find(b"q/.taken/" + id) is None] == [b"1"]
+
+
 def test_failed_job_never_overwrites_an_earlier_one():
     machine = workplace()
     machine.write(b"q/.failed/1", b"first")
@@ -309,6 +318,19 @@ def test_reserve_of_each_level_grows_by_the_holds_of_jobs(level, reserve, missin
     assert (result.status, result.value if missing else 0) == (
         (Status.FAILED, errors.NO_SPACE.number) if missing else (Status.DONE, 0)
     )
+
+
+@pytest.mark.parametrize(
+    ("missing", "status"), [(0, Status.DONE), (1, Status.FAILED)], ids=["enough", "one_byte_short"]
+)
+def test_holds_of_jobs_at_most_double_the_reserve_for_results(missing, status):
+    machine = workplace()
+    machine.put_jobs(*(b"%01000d" % number for number in range(250)))
+    for _ in range(250):
+        machine.take(lease=7)
+    machine.max_state_bytes = machine.state_bytes
+    value = bytes(MIB // 2 - KEY - 1 + missing)
+    assert run(machine, transaction({"request_put": {"key": b"k", "value": value}}, reserve=1)).status is status
 
 
 @pytest.mark.parametrize(
