@@ -472,7 +472,8 @@ class Stream(Channel):
         if self._successor is None:
             with self.lock:
                 self._http2.close(self._call)  # frees the unsent messages
-        self._successor = None  # it refers to the stream
+        else:
+            self._successor = ignore  # it refers to the stream; not None, which means that there was no `hand_over`
 
     def finish(self) -> None:
         """Close the connection, and call `ended` once. It waits for no lock and no thread, and may be repeated."""

@@ -312,6 +312,37 @@ def test_machine_that_dies_after_its_response_to_the_ping_is_noticed(monkeypatch
         assert (code, details) == (StatusCode.UNAVAILABLE, os.strerror(errno.ETIMEDOUT))
 
 
+def test_idle_stream_without_a_thread_sends_no_keep_alive_probes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A late response switches them on."""
+    monkeypatch.setattr(Stream, "_listen_s", 0.05)
+    monkeypatch.setattr(Stream, "_max_silent_intervals", 1000)
+    threads, has_probed = SimpleQueue[threading.Thread](), threading.Event()
+
+    def talk(server: Bare) -> None:
+        server.hear_until(frames.DATA, 1)
+        server.say(frames.settings(), BEGIN, message(1, b"prompt"))
+        has_probed.wait(20)
+        server.say(message(1, b"late"))
+        server.hear_the_end()
+
+    def is_probing() -> bool:
+        return bool(stream.socket.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE))
+
+    with bare_server(talk) as address:
+        stream = Opened(address).stream
+        stream.received = lambda _: stream.hand_over(lambda: threads.put(threading.current_thread()))
+        stream.send(b"1")
+        threads.get(timeout=10).join()
+        stream.received = (responses := list[bytes]()).append
+        stream.send(b"2")
+        wait_until(lambda: stream.read() or is_probing(), "the response is late")
+        has_probed.set()
+        wait_until(lambda: stream.read() or responses, "the response arrives")
+        probes_when_idle = is_probing()
+        stream.finish()
+    assert not probes_when_idle
+
+
 def test_server_without_pending_calls_is_not_pinged(monkeypatch: pytest.MonkeyPatch) -> None:
     """Servers and proxies end connections that ask too often. One ping is sent for a response that is late."""
     monkeypatch.setattr(Stream, "_listen_s", 0.05)

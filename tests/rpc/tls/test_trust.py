@@ -186,20 +186,24 @@ def handshake(site, address, context, session=None):
     return site.stack.enter_context(context.wrap_socket(plain, server_hostname="localhost", session=session))
 
 
-def resumed(site, files):
-    """A connection that has resumed a session of TLS 1.2, and has sent nothing yet."""
+def resumed(site, files, earlier=0):
+    """A connection that has resumed a session of TLS 1.2, and has sent nothing yet. Before its session, there were
+    `earlier` others."""
     address, context = site.serve(), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.maximum_version = ssl.TLSVersion.TLSv1_2
     context.load_verify_locations(site.both)
     context.load_cert_chain(*files)
+    for _ in range(earlier):
+        handshake(site, address, context)
     second = handshake(site, address, context, handshake(site, address, context).session)
     assert second.session_reused
     return second
 
 
+@pytest.mark.parametrize("earlier", [0, 9], ids=["first cache", "replaced cache"])
 @pytest.mark.parametrize("reason", [REVOKED, DROPPED, EXPIRED])
-def test_resumed_session_is_checked(site, expire, reason):
-    connection = resumed(site, files := site.old.issue("shop"))
+def test_resumed_session_is_checked(site, expire, reason, earlier):
+    connection = resumed(site, files := site.old.issue("shop"), earlier)
     expire() if reason == EXPIRED else site.distrust(reason, files)
     connection.sendall(b"GET / HTTP/1.1\r\n\r\n")
     assert reason.encode() in connection.recv(1000)
