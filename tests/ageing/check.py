@@ -5,7 +5,8 @@ change, and certificates are renewed. A long-lived client with mirrors, and a Ce
 
 The run has three equal phases, and the first is the warm-up. After each phase, the check waits until the clients'
 leases have expired, and measures each process. It fails if a figure has grown in both later phases: a cache that fills,
-or a pool that starts a thread, grows only once. It also fails if a process has garbage that only the collector frees.
+or a pool that starts a thread, grows only once. It also fails if these phases leave garbage that only the collector
+frees.
 """
 
 import argparse
@@ -29,6 +30,9 @@ from tests.support.processes import wait_until
 
 ALLOWED_GROWTH = {"memory (KiB)": 4096, "objects": 3000, "threads": 2, "descriptors": 5, "keys": 4, "metrics": 7}
 """The noise of each figure, from one phase to the next."""
+ALLOWED_ENTRIES = 200
+"""The noise of `probe.count_entries` for one class. A phase has about 500 visits of each kind, so a leak of one entry
+for each schedule, for example, would stay within the noise of all objects."""
 SETTINGS = {
     "HISTORY_RETENTION": 5,
     "MIN_HISTORY_BYTES": 0,
@@ -163,7 +167,9 @@ def _measure(pid):
         "threads": process.num_threads(),
         "descriptors": process.num_fds(),
     }
-    return figures | probe.inspect(pid)
+    cycles = probe.inspect(pid)["cycles"]
+    probe.empty_slow_caches(pid)
+    return figures | probe.inspect(pid) | {"cycles": cycles, "entries": probe.count_entries(pid)}
 
 
 def _count_metrics(site, node):
@@ -189,13 +195,22 @@ def _table(samples):
         yield f"{process:10}{figure:14}" + "".join(f"{value:12,}" for value in values)
 
 
+def _least_growth(values):
+    return min(later - earlier for earlier, later in itertools.pairwise(values))
+
+
 def problems_in(samples):
     for process, figure, values in _series(samples):
-        if min(later - earlier for earlier, later in itertools.pairwise(values)) > ALLOWED_GROWTH[figure]:
+        if _least_growth(values) > ALLOWED_GROWTH[figure]:
             yield f"{process}: {figure} grew from {values[0]:,} to {values[-1]:,}"
             if figure == "objects":
                 grown = Counter(samples[-1][process]["types"]) - Counter(samples[0][process]["types"])
                 yield from (f"    {count:,} more of {name}" for name, count in grown.most_common(8))
     for process in samples[0]:
-        cycles = sum((Counter(sample[process].get("cycles")) for sample in samples), Counter())
+        entries = [Counter(sample[process].get("entries")) for sample in samples]
+        for name in entries[-1]:
+            if _least_growth(values := [each[name] for each in entries]) > ALLOWED_ENTRIES:
+                yield f"{process}: the instances and entries of {name} grew from {values[0]:,} to {values[-1]:,}"
+        # Not those of the warm-up: at its start, Celery drops a connection, and each of kombu's is a cycle.
+        cycles = sum((Counter(sample[process].get("cycles")) for sample in samples[1:]), Counter())
         yield from (f"{process}: {count:,} reference cycles of {kind}" for kind, count in cycles.most_common())

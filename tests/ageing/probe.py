@@ -11,7 +11,7 @@ import os
 import socket
 import sys
 import threading
-from collections import Counter
+from collections import Counter, deque
 from types import FunctionType, MethodType
 
 NODE = ("-m", "tests.ageing.probe")
@@ -19,7 +19,17 @@ NODE = ("-m", "tests.ageing.probe")
 NO_COLLECTOR = "PROBE_WITHOUT_COLLECTOR"
 """If this variable is set, `install` switches the collector off, so that no reference cycle goes unnoticed."""
 _LOOK = b"l"
+_COUNT = b"c"
+_EMPTY = b"e"
 _SHRINK = b"s"
+_SLOW_CACHES = {
+    "RecentQueues": "_short_lived",
+    "GrpcioPeers": "_admitted",
+    "_Ring": "_samples",
+    "Client": "_queues",
+    "AsyncClient": "_queues",
+}
+"""A class -> its attribute that has a fixed limit, but may not reach it during a warm-up."""
 
 
 def install():
@@ -35,6 +45,16 @@ def inspect(pid):
     """Collect the garbage of a process. Returns its `cycles` (see `collect_cycles`), the number of its remaining
     `objects`, and the counts of those `types` that the collector tracks."""
     return _ask(pid, _LOOK)
+
+
+def count_entries(pid):
+    """Returns the name of each class of raftkv -> the number of its instances, plus the entries of their dicts, lists,
+    sets and deques. A few hundred leaked entries stand out here, but not among all the objects of a process."""
+    return _ask(pid, _COUNT)
+
+
+def empty_slow_caches(pid):
+    _ask(pid, _EMPTY)
 
 
 def shrink_entry_cache(pid):
@@ -57,16 +77,39 @@ def _address_of(pid):
 
 
 def _serve(listening):
+    actions = {_LOOK: _look, _COUNT: _count_entries, _EMPTY: _empty_slow_caches, _SHRINK: _shrink_entry_caches}
     while True:
         with listening.accept()[0] as connected:
-            result = _look() if connected.recv(1) == _LOOK else _shrink_entry_caches()
-            connected.sendall(json.dumps(result).encode())
+            connected.sendall(json.dumps(actions[connected.recv(1)]()).encode())
+
+
+def _all_objects():
+    """In a node, this hides the present garbage from `collect_cycles`."""
+    if not gc.get_freeze_count():
+        return gc.get_objects()
+    gc.unfreeze()  # a node hides the objects of its start from the collector
+    objects = gc.get_objects()
+    gc.freeze()
+    return objects
+
+
+def _count_entries():
+    entries = Counter()
+    for each in _all_objects():
+        if type(each) is not FunctionType and _is_ours(each):
+            containers = (part for part in gc.get_referents(each) if isinstance(part, dict | list | set | deque))
+            entries[_name_of_type(each)] += 1 + sum(map(len, containers))
+    return entries
+
+
+def _empty_slow_caches():
+    for each in _all_objects():
+        if type(each).__name__ in _SLOW_CACHES and _is_ours(each):
+            getattr(each, _SLOW_CACHES[type(each).__name__], {}).clear()  # a protobuf message is a `Client` too
 
 
 def _shrink_entry_caches():
-    gc.unfreeze()  # a node hides the objects of its start from the collector
-    caches = [each for each in gc.get_objects() if type(each).__name__ == "EntryCache"]
-    gc.freeze()
+    caches = [each for each in _all_objects() if type(each).__name__ == "EntryCache"]
     for cache in caches:
         cache._capacity_bytes = 64 << 10
     return len(caches)

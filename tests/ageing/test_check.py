@@ -2,6 +2,8 @@
 
 import pytest
 
+from raftkv.state.coordination.job_times import RecentQueues
+from tests.ageing import probe
 from tests.ageing.check import ALLOWED_GROWTH, problems_in
 
 
@@ -26,3 +28,11 @@ def test_a_single_cycle_fails():
     steady = samples("threads", 9, 9, 9)
     steady[1]["node 1"]["cycles"] = {"Call, list": 1}
     assert [*problems_in(steady)] == ["node 1: 1 reference cycles of Call, list"]
+
+
+def test_one_leaked_entry_for_each_visit_fails():
+    leaking, steady = RecentQueues(), samples("objects", 9, 9, 9)
+    for phase, sample in enumerate(steady):
+        leaking.expired.update({b"%d %d" % (phase, visit): (0, 0) for visit in range(500)})
+        sample["node 1"]["entries"] = probe._count_entries()
+    assert any("job_times.RecentQueues grew" in problem for problem in problems_in(steady))
