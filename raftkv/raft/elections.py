@@ -24,12 +24,9 @@ from raftkv.raft.types import Entry, EntryKind, Leadership
 _BACKLOG_TIMEOUTS: Final = 4
 """For how many election timeouts a member with a backlog lets the others go first. Each of them can try twice in this
 time."""
-_STALLED_LOG_TIMEOUTS: Final = 2 * _BACKLOG_TIMEOUTS
-"""The same for a follower that has entries which did not arrive at a quorum. It is probably on the same side of the
-fault as their leader. If it won, it could then not even commit its NO-OP."""
-_STALLED_LEADER_TIMEOUTS: Final = 3 * _BACKLOG_TIMEOUTS
-"""The same for that leader, while it still has those entries. It stands after all others, even if they let each other
-go first."""
+_STALLED_LOG_TIMEOUTS: Final = 3 * _BACKLOG_TIMEOUTS
+"""The same for a former leader that still has the entries which did not arrive. If it won, it could not even commit its
+NO-OP. So it stands after all others, even if they let each other go first."""
 
 # ---- the candidate ---------------------------------------------------------------------------------------------------
 
@@ -59,9 +56,9 @@ def _postponement(member: Member) -> tuple[int, str]:
     was_stalled = resignation.cause is Stall.QUORUM
     reason = "its entries did not arrive when it led" if was_stalled else "could not be reached when it led"
     if has_resigned and was_stalled and member.log.last.term == resignation.term:
-        return _STALLED_LEADER_TIMEOUTS, reason
-    if member.log.committed_index < member.stalled_index:
-        return _STALLED_LOG_TIMEOUTS, "has entries that did not arrive at a majority"
+        return _STALLED_LOG_TIMEOUTS, reason
+    if member.log.committed_index < member.stalled_index:  # it is probably on the same side of the fault as the leader
+        return _BACKLOG_TIMEOUTS, "has entries that did not arrive at a majority"
     if has_resigned:
         return _BACKLOG_TIMEOUTS, reason
     if member.backlog.ms / 1000 > member.config.election_timeout:

@@ -1,6 +1,7 @@
 """A leader's large messages are lost while its heartbeats arrive, and slowness that must not be taken for that."""
 
 from dataclasses import replace
+from itertools import pairwise
 
 import pytest
 
@@ -131,7 +132,15 @@ def test_member_with_the_stalled_entries_stands_before_their_leader():
     cluster = led_by_1(5, {(1, 3), (1, 4), (1, 5)})
     cluster.crash(5)
     time_to_step_down(cluster)
-    assert cluster.run_until_serving(within=6).id == 2
+    assert cluster.run_until_serving(within=3).id == 2
+
+
+def test_member_with_entries_in_flight_stands_at_once_if_the_leader_dies():
+    cluster = led_by_1(5, between_sites(5))
+    cluster.write(1, LARGE)
+    cluster.run(5)
+    cluster.crash(1)
+    assert cluster.run_until(lambda: cluster.members[2].leads, 1)
 
 
 def test_priority_brings_the_leadership_back_only_after_an_hour():
@@ -180,7 +189,7 @@ def test_leader_steps_down_if_the_others_are_a_quorum_by_a_change_that_one_of_th
     cluster.network = lambda m: () if has_entries(m) and m.sender == 1 and m.recipient != 2 else (0.001,)
     cluster.change(1, Remove(6))
     assert cluster.run_until(lambda: not cluster.members[1].leads, 12)
-    assert cluster.run_until_serving(within=6).id == 2  # it has the entry, and so stands late
+    assert cluster.run_until_serving(within=3).id == 2
 
 
 # ---- no other member can do better -----------------------------------------------------------------------------------
@@ -234,6 +243,8 @@ def test_attempts_back_off_if_all_links_lose_large_messages():
         waits.append(time_to_step_down(cluster, within=90))
         assert isinstance(cluster.read_key(cluster.run_until_serving(within=4).id, b"k").outcome, Served)
     assert waits == pytest.approx([11, 21, 41, 81], abs=1)
+    waits[0] -= Config().election_timeout  # only the first leader has not reported the stall before its time is up
+    assert all(1.8 < later / earlier < 2.1 for earlier, later in pairwise(waits)), waits
 
 
 def test_next_leader_of_a_series_reports_early():
