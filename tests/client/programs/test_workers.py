@@ -151,6 +151,22 @@ def test_result_of_a_job_is_found_by_its_id(place, client):
         assert program["status"](client, id) == expected
 
 
+def test_job_that_failed_without_a_message_or_a_record_is_reported_as_failed(place, client):
+    def time_out(job):
+        stop.set()
+        raise TimeoutError
+
+    status = runpy.run_path(str(place["cwd"] / "sums.py"))["status"]
+    sums = client.queue("sums", max_attempts=1)
+    id = sums.put([])
+    sums.work(time_out, stop=(stop := threading.Event()))
+    assert status(client, id) == ("failed", "TimeoutError")
+
+    id = sums.put([])
+    sums.take().release()
+    assert status(client, id) == ("failed", None)
+
+
 @slow_test
 def test_extra_run_and_scheduled_run_wait_for_the_same_lock(place, start, client):
     write_programs(ROOT / "docs/programming/schedules.md", place["cwd"])
