@@ -190,8 +190,8 @@ DETAILS: Final[Mapping[str, Details]] = {
     "LOCKS": [
         "The command lists the held locks and elections that you may read. Each line shows the name, the lease, the "
         "token, the number of waiting clients, the process that holds the lock, and how long it has held the lock. For "
-        "a schedule, this duration is measured from the start of the latest run, and the wait for the next run does "
-        "not count.",
+        "a schedule, this duration is measured from the start of the process's latest run, if it has made one, and "
+        "keeps growing between runs. During a run, the line ends with `running`.",
         "A semaphore or a read-write lock appears under two names, `name/holders` and `name/queue`. The first "
         "line shows the oldest holder and the number of holders. Both lines count the clients that wait in the queue.",
         "Members keep the durations and holders only in memory. After a member restarts, it may know only a lower "
