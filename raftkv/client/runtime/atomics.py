@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from typing import Any, Generic, TypeVar, cast
+
+T = TypeVar("T")
 
 
 class Role:
@@ -44,3 +47,17 @@ class Flag(list[None]):
 
     def set(self) -> None:
         self.append(None)
+
+
+class LazyAttribute(Generic[T]):
+    """An attribute that is created at its first use, and is an ordinary one from then on. All threads get the same
+    value. `functools.cached_property` takes a lock before Python 3.12, and later may give each thread its own value."""
+
+    def __init__(self, create: Callable[[Any], T]) -> None:
+        self._create = create
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._name = name
+
+    def __get__(self, instance: object, owner: type | None = None) -> T:
+        return cast(T, self if instance is None else vars(instance).setdefault(self._name, self._create(instance)))

@@ -12,7 +12,7 @@ import math
 import threading
 from collections.abc import Coroutine
 from types import SimpleNamespace
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar
 
 from raftkv.client.arguments import Seconds, as_bytes, checked_wait
 from raftkv.client.coordination.holds.leases import INHERITED, LeaseRenewer, OnLost
@@ -20,6 +20,7 @@ from raftkv.client.coordination.holds.tickets import Stop, Ticket, WaitQueue
 from raftkv.client.errors import Error, NotHeld
 from raftkv.client.inheritance import keep, renewal_lock
 from raftkv.client.portal import Blocking
+from raftkv.client.runtime.atomics import LazyAttribute
 from raftkv.client.runtime.interrupts import call_locked
 from raftkv.client.runtime.tasks import asyncio_loop
 from raftkv.rpc.sockets.portable import current_caller
@@ -66,6 +67,9 @@ class AsyncHolding(AsyncReleasing):
     """The base of locks, elections and jobs for the tasks of an event loop."""
 
     _is_reentrant = False
+    lost = LazyAttribute[asyncio.Event](lambda self: self._renewer.new_loss(self._wait_queue.has_run_out))
+    """An event that is set when this holder loses its lock, leadership or job, because the lease has ended or the
+    key was deleted. It is cleared when this object acquires the lock or the leadership again."""
 
     def __init__(self, renewer: LeaseRenewer, name: bytes, on_lost: OnLost | None) -> None:
         # `_renewer` must be the first attribute. Pickle then reaches the renewer's store before any other attribute,
@@ -73,8 +77,6 @@ class AsyncHolding(AsyncReleasing):
         self._renewer = renewer
         self._wait_queue = WaitQueue()
         self._epoch = renewer.epoch
-        self._lost: list[asyncio.Event] = []
-        """Empty until `lost` is needed. Several threads may append an event at once, and only the first counts."""
         self._name = name
         self._on_lost = on_lost
 
@@ -84,14 +86,6 @@ class AsyncHolding(AsyncReleasing):
     def _describe(self) -> str:
         ticket = self._wait_queue.held()
         return "not held" if ticket is None else f"held, token {ticket.revision}" if ticket.lease.is_alive else "lost"
-
-    @property
-    def lost(self) -> asyncio.Event:
-        """An event that is set when this holder loses its lock, leadership or job, because the lease has ended or the
-        key was deleted. It is cleared when this object acquires the lock or the leadership again."""
-        if not self._lost:
-            self._lost.append(cast(asyncio.Event, self._renewer.new_loss(self._wait_queue.has_run_out)))
-        return self._lost[0]
 
     @property
     def token(self) -> int:
@@ -174,7 +168,7 @@ class AsyncHolding(AsyncReleasing):
         try:
             if not await ticket.acquire(0 if not blocking else math.inf if timeout < 0 else timeout, stop):
                 return False
-            if self._lost:
+            if "lost" in self.__dict__:
                 self.lost.clear()
             ticket.hold(owner, self._report_loss)
             return True
@@ -285,11 +279,9 @@ class Releasing(Blocking[R]):
 class Holding(Releasing[H]):
     """The base of locks and elections for threads."""
 
-    @property
-    def lost(self) -> threading.Event:
-        """An event that is set when this holder loses its lock, leadership or job, because the lease has ended or the
-        key was deleted. It is cleared when this object acquires the lock or the leadership again."""
-        return cast(threading.Event, self._twin.lost)
+    lost = LazyAttribute[threading.Event](lambda self: self._twin.lost)
+    """An event that is set when this holder loses its lock, leadership or job, because the lease has ended or the
+    key was deleted. It is cleared when this object acquires the lock or the leadership again."""
 
     def _as_condition(self) -> Ticket:
         return self._twin.holder()

@@ -6,6 +6,7 @@ import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from unittest import mock
 from uuid import uuid4
 
 import pytest
@@ -142,3 +143,23 @@ def test_interrupt_at_any_line_of_a_take_costs_no_attempt(client, name):
             break
     assert line > 100
     gc.collect()  # a coroutine that was never begun must not warn in a later test
+
+
+def test_program_can_replace_the_event(client, name):
+    client.queue(name).put("job")
+    with client.lock(f"{name}-lock") as lock, client.queue(name).take() as job:
+        for holder in (lock, job):
+            with mock.patch.object(holder, "lost") as replacement:
+                assert holder.lost is replacement
+            assert not holder.lost.is_set()
+
+
+async def test_loss_sets_the_event_that_a_task_has_assigned(addresses, name):
+    async with AsyncClient(addresses) as client:
+        lock = client.lock(name)
+        lock.lost = event = threading.Event()
+        await lock.acquire()
+        await client.transaction(then=Delete(prefix=name))
+        with pytest.raises(NotHeld):
+            await lock.set(name, "value")
+        assert event.wait(30)
