@@ -181,6 +181,18 @@ def test_write_for_a_lost_hold_takes_no_exchange(net):
     assert call.withdraw()
 
 
+def test_lone_write_is_not_sent_again_after_its_hold_is_lost(net):
+    is_lost = False
+    lone = LoneCall(Code.SET, b"0000", b"", b"", net.now + TIMEOUT, PendingCall, [], lambda: is_lost)
+    assert net.session.begin_exchange(lone, net.now)
+    net.session.adopt_exchange()
+    is_lost = True
+    net.reconnect()
+    assert net.send() == []
+    with pytest.raises(OutcomeUnknown, match="lost"):
+        lone.as_pending().result()
+
+
 @pytest.mark.parametrize(
     "obstacle", ["cancelled", "late", "draining", "silence", "no session", "no history", "version"]
 )
