@@ -47,7 +47,9 @@ def check_new_connections(view: ExaminedCluster) -> Iterator[Finding]:
     for member in view.responding:
         if member.metric("raftkv_leader_unreachable"):
             leader_id = member.reply.leader_id
-            where = "".join(f" at {each.address}" for each in member.reply.members if each.id == leader_id)
+            # The members' port is the one that is blocked. The address for clients may well work.
+            addresses = [each.member_address or each.address for each in member.reply.members if each.id == leader_id]
+            where = "".join(f" at {address}" for address in addresses)
             problem = (
                 f"the members cannot open new connections to the leader, member {leader_id}{where}, although its "
                 "heartbeats arrive, and no other member can take over"

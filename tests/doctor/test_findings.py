@@ -137,6 +137,13 @@ def test_followers_report_a_leader_that_nobody_can_connect_to():
     assert "1.2.0" in report_on(ExaminedCluster(seen)).text()
 
 
+def test_unreachable_leader_is_named_by_the_address_that_members_use():
+    one, two, three = cluster()
+    two.reply.examination.metrics["raftkv_leader_unreachable"] = 1
+    two.reply.members[0].member_address = "kv1:2380"
+    assert "the leader, member 1 at kv1:2380," in report_on(ExaminedCluster([one, two, three])).text()
+
+
 def test_no_member_responds():
     seen = [ExaminedMember(0, "10.0.0.1:50051", failure=CONNECTION_REFUSED)]
     assert findings(seen) == [("critical", "no_majority", [])]
