@@ -102,8 +102,8 @@ def check_files(view: ExaminedCluster) -> Iterator[Finding]:
             yield Finding.of(
                 "damaged_file",
                 f"{member.name} has found damage in {count:.0f} of its files {_period(member)}",
-                "The member rewrites these files from memory, and names them in its log. Check the disk, and replace "
-                "it if this recurs.",
+                "The member rewrites these files from memory, and names them in its log. If they were deleted, find "
+                "the program that does that. Otherwise check the disk, and replace it if this recurs.",
                 [member.id],
             )
         elif count := member.metric("raftkv_damaged_folders"):

@@ -28,6 +28,7 @@ from typing import Final
 
 from raftkv.raft.configuration import encode_configuration
 from raftkv.raft.core import Raft
+from raftkv.raft.stalls import WarningNote
 from raftkv.raft.types import NO_MEMBERS, Configuration, Entry, payload_bytes
 from raftkv.replica.headroom import LEAST_HEADROOM, Headroom
 from raftkv.replica.inputs import SnapshotRequest
@@ -298,7 +299,7 @@ class Snapshots:
         StorageError if the state in memory can't replace them."""
         damage = self._storage.damage
         for line in damage.confirm():
-            self._note(line)
+            self._note(WarningNote(line))
         if self._machine.applied_index >= damage.needed_index:
             self._unapplied_since = None
         elif self._unapplied_since is None:

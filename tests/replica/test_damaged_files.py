@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 
 from raftkv.raft.messages import AppendEntries, AppendEntriesReply, InstallSnapshot
+from raftkv.raft.stalls import WarningNote
 from raftkv.raft.types import EntryKind, Proposal
 from raftkv.replica.inputs import SnapshotRequest, Write
 from raftkv.state.snapshot_format import check
@@ -331,6 +332,7 @@ def test_deleted_file_is_saved_again(make, name):
     path.unlink()
     member.look_for_lost_files()
     assert member.notes[0].startswith(f"{path}: deleted or replaced; ")
+    assert isinstance(member.notes[0], WarningNote)
     assert not member.storage.damage.has_lost_files()
     assert (member.storage.damage.count, member.set_aside()) == (1, {})
     member.set("later")
