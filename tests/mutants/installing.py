@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.mutants.mutant import Mutant, Patch
+from tests.mutants.mutant import Mutant, Patch, one_change
 
 _CORE = "raft/core.py"
 _LOG = "raft/log.py"
@@ -10,6 +10,9 @@ _PROGRESS = "raft/tracker/progress.py"
 _REPLICA = "replica/replica.py"
 _REPLICATION = "raft/replication.py"
 _KEPT_LOG = "replica/kept_log.py"
+_FREES_LITTLE = "replica/snapshots.py", "Snapshots._frees_little"
+_LATEST_SAVE = "replica/headroom.py", "Headroom._beyond_latest_save"
+_KEEP_FROM = _KEPT_LOG, "KeptLog.keep_from"
 _PAPER = (
     "tests/raft/test_paper_7.py",
     "tests/raft/test_paper_7_follower.py",
@@ -164,4 +167,14 @@ INSTALLING = [
         ),
         _PAPER,
     ),
+] + [
+    one_change(f"small disk: {name}", *place, old, new, "tests/replica/test_kept_log.py")
+    for name, place, old, new in (
+        ("a save that frees nothing is not postponed", _FREES_LITTLE, "return can_postpone and", "return False and"),
+        ("a save is postponed until it no longer fits", _FREES_LITTLE, "return can_postpone and", "return"),
+        ("the latest save has no margin", _LATEST_SAVE, " - _DISK_MARGIN", ""),
+        ("all held snapshots count as free", _LATEST_SAVE, "min(held_bytes, size)", "held_bytes"),
+        ("entries that do not fit are kept", _KEEP_FROM, "min(fitting, most_kept)", "0"),
+        ("a snapshot's growth takes no space", _KEEP_FROM, " + storage.snapshot_bytes - snapshot_bytes", ""),
+    )
 ]

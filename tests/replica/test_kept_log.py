@@ -1,5 +1,7 @@
 """How a leader with a small disk lets a follower catch up, and what it reports if the follower cannot."""
 
+from contextlib import closing
+
 import pytest
 
 from raftkv.raft.messages import AppendEntriesReply, InstallSnapshotReply
@@ -121,3 +123,16 @@ def test_a_snapshot_that_has_grown_leaves_less_space_for_the_followers_entries(l
     leader.snapshots.headroom.measured_disk(125 * MIB)
     leader.save()
     assert leader.storage.first_index() > leader.sent_index + 1
+
+
+def test_several_held_snapshots_are_given_up_before_the_log_fills_the_disk(leader):
+    leader.write(1, disk=10 * DISK)
+    leader.save()
+    with closing(leader.snapshots.open()):
+        leader.write(1, disk=10 * DISK)
+        leader.save()
+        leader.write(10, disk=10 * DISK)
+        assert leader.storage.held_bytes > 2 * KEYS * MIB
+        leader.snapshots.headroom.measured_disk(30 * MIB)
+        leader.lone.set("key-0", VALUE)
+        assert leader.storage.held_bytes == 0
