@@ -22,6 +22,9 @@ _LOOK = b"l"
 _COUNT = b"c"
 _EMPTY = b"e"
 _SHRINK = b"s"
+_LARGE = 64
+"""Smaller containers, such as an object's attributes or a request's headers, would magnify the noise in the number of
+open connections."""
 _SLOW_CACHES = {
     "RecentQueues": "_short_lived",
     "GrpcioPeers": "_admitted",
@@ -48,8 +51,8 @@ def inspect(pid):
 
 
 def count_entries(pid):
-    """Returns the name of each class of raftkv -> the number of its instances, plus the entries of their dicts, lists,
-    sets and deques. A few hundred leaked entries stand out here, but not among all the objects of a process."""
+    """Returns the name of each class of raftkv -> the number of its instances, plus the entries of their large dicts,
+    lists, sets and deques. A few hundred leaked entries stand out here, but not among all the objects of a process."""
     return _ask(pid, _COUNT)
 
 
@@ -98,7 +101,7 @@ def _count_entries():
     for each in _all_objects():
         if type(each) is not FunctionType and _is_ours(each):
             containers = (part for part in gc.get_referents(each) if isinstance(part, dict | list | set | deque))
-            entries[_name_of_type(each)] += 1 + sum(map(len, containers))
+            entries[_name_of_type(each)] += 1 + sum(size for size in map(len, containers) if size >= _LARGE)
     return entries
 
 
