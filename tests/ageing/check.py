@@ -23,6 +23,7 @@ from pathlib import Path
 import psutil
 
 from raftkv import Client, Error
+from raftkv.api.http.queue_metrics import MAX_LABELS
 from tests.ageing import probe, visits
 from tests.ageing.resident import Resident
 from tests.ageing.sites import open_site
@@ -45,6 +46,8 @@ SETTINGS = {
 warm-up."""
 _FIXED_LABELS = re.compile(r'\b(grpc_\w+|le|kind|outcome|status)="[^"]*",?')
 """Labels with a fixed set of values. A series appears when its value first occurs, which is no sign of age."""
+_QUEUE_LABEL = re.compile(r'\bqueue="[^"]*",?')
+"""A queue whose job a killed client has left can become long-lived, and then keeps its label for an hour."""
 _PHASES = ("warm-up", "phase 1", "phase 2")
 _CROWDS = 2
 _EVENT_INTERVAL_S = 5.0
@@ -177,7 +180,15 @@ def _count_metrics(site, node):
         connected.sendall(b"GET /metrics HTTP/1.0\r\nHost: localhost\r\n\r\n")
         head, _, page = response.read().partition(b"\r\n\r\n")
     assert head.startswith(b"HTTP/1.1 200"), head
-    series = (line.rpartition(" ")[0] for line in page.decode().splitlines() if not line.startswith("#"))
+    return count_series(page.decode())
+
+
+def count_series(page):
+    """The series of all queues count as those of one, unless more queues have a label than the manual allows."""
+    series = [line.rpartition(" ")[0] for line in page.splitlines() if not line.startswith("#")]
+    queues = set(_QUEUE_LABEL.findall(page))
+    if len(queues) <= MAX_LABELS + 1:  # with "(others)"
+        series = [_QUEUE_LABEL.sub("", each) for each in series]
     return len({_FIXED_LABELS.sub("", each) for each in series})
 
 

@@ -4,7 +4,7 @@ import pytest
 
 from raftkv.state.coordination.job_times import RecentQueues
 from tests.ageing import probe
-from tests.ageing.check import ALLOWED_GROWTH, problems_in
+from tests.ageing.check import ALLOWED_GROWTH, count_series, problems_in
 
 
 def samples(figure, *values):
@@ -36,3 +36,10 @@ def test_one_leaked_entry_for_each_visit_fails():
         leaking.expired.update({b"%d %d" % (phase, visit): (0, 0) for visit in range(500)})
         sample["node 1"]["entries"] = probe._count_entries()
     assert any("job_times.RecentQueues grew" in problem for problem in problems_in(steady))
+
+
+def test_metrics_of_queues_count_only_beyond_their_limit():
+    def page(queues):
+        return "".join(f'raftkv_queue_jobs{{queue="{number}",state="waiting"}} 0\n' for number in range(queues))
+
+    assert [count_series(page(queues)) for queues in (1, 51, 52)] == [1, 1, 52]
