@@ -19,6 +19,7 @@ import pytest
 
 import raftkv
 from raftkv import AsyncClient, NotApplied, OutcomeUnknown
+from raftkv.client.runtime.atomics import LazyAttribute
 from raftkv.protocol.cluster_ids import with_origin
 from raftkv.protocol.operations import Code
 from tests.client.pipeline.together import script
@@ -88,6 +89,9 @@ def test_blocking_class_shows_the_parameters_and_docstrings_of_its_asyncio_twin(
     members = [each for each in dir(blocking) if not each.startswith("_") and not each.endswith("_async")]
     for member in members:
         own, other = getattr(blocking, member), getattr(twin, member)
+        if isinstance(own, LazyAttribute):  # an attribute of the instance, which has no docstring at run time
+            assert isinstance(other, LazyAttribute), member
+            continue
         assert inspect.getdoc(own).splitlines()[0] in shown, member
         if not isinstance(own, property):
             assert [*inspect.signature(own).parameters] == [*inspect.signature(other).parameters]
