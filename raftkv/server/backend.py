@@ -274,22 +274,28 @@ class Backend:
     ) -> None:
         """Read once this member has applied everything that the leader has applied by now."""
         deadlines = _deadlines_of(self.host.state, keys) if keys else set()
-
-        def read_unless_behind(machine: StateMachine) -> Any:
-            # Ask the leader again if a key has a deadline that the request for the read index did not list. Once is
-            # enough: a deadline that is new at the second attempt was set during this read.
-            return read(machine) if is_repeated or _deadlines_of(machine, keys) <= deadlines else _ASK_AGAIN
-
-        def go_on(query: Callable[[StateMachine], Any], index: int | RpcError) -> None:
-            if isinstance(index, RpcError):
-                self.failed_read_indexes += 1
-                self.finish(number, index)
-            else:
-                self.host.submit(LocalQuery(query, _PendingRead(self, number, read, keys, True), index))
-
-        # An argument, because in compiled code a nested function that uses another one makes a reference cycle.
-        self._link.read_index(partial(go_on, read_unless_behind), [*deadlines])
+        # No nested functions here: compiled, they would form a reference cycle with their common environment.
+        query = read if is_repeated else partial(_read_unless_behind, read, keys, deadlines)
+        pending = _PendingRead(self, number, read, keys, True)
+        self._link.read_index(partial(self._read_at_index, query, number, pending), [*deadlines])
         self.flush_soon()
+
+    def _read_at_index(
+        self, query: Callable[[StateMachine], Any], number: int, pending: _PendingRead, index: int | RpcError
+    ) -> None:
+        if isinstance(index, RpcError):
+            self.failed_read_indexes += 1
+            self.finish(number, index)
+        else:
+            self.host.submit(LocalQuery(query, pending, index))
+
+
+def _read_unless_behind(
+    read: Callable[[StateMachine], Any], keys: Sequence[bytes], deadlines: set[int], machine: StateMachine
+) -> Any:
+    """Ask the leader again if a key has a deadline that the request for the read index did not list. Once is enough: a
+    deadline that is new at the second attempt was set during this read."""
+    return read(machine) if _deadlines_of(machine, keys) <= deadlines else _ASK_AGAIN
 
 
 def _deadlines_of(machine: StateMachine, keys: Sequence[bytes]) -> set[int]:
