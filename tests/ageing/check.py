@@ -46,7 +46,7 @@ SETTINGS = {
 warm-up."""
 _FIXED_LABELS = re.compile(r'\b(grpc_\w+|le|kind|outcome|status)="[^"]*",?')
 """Labels with a fixed set of values. A series appears when its value first occurs, which is no sign of age."""
-_QUEUE_LABEL = re.compile(r'\bqueue="[^"]*",?')
+_QUEUE_LABEL = re.compile(r'\bqueue="([^"]*)",?')
 """A queue whose job a killed client has left can become long-lived, and then keeps its label for an hour."""
 _PHASES = ("warm-up", "phase 1", "phase 2")
 _CROWDS = 2

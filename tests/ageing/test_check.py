@@ -40,6 +40,7 @@ def test_one_leaked_entry_for_each_visit_fails():
 
 def test_metrics_of_queues_count_only_beyond_their_limit():
     def page(queues):
-        return "".join(f'raftkv_queue_jobs{{queue="{number}",state="waiting"}} 0\n' for number in range(queues))
+        lines = 'raftkv_queue_jobs{{queue="{0}",state="waiting"}} 0\nraftkv_queue_most_attempts{{queue="{0}"}} 0\n'
+        return "".join(map(lines.format, range(queues)))
 
-    assert [count_series(page(queues)) for queues in (1, 51, 52)] == [1, 1, 52]
+    assert [count_series(page(queues)) for queues in (1, 51, 52)] == [2, 2, 104]
