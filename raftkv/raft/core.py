@@ -622,8 +622,7 @@ class Raft(Member):
             incarnations.review_incarnations(self, leader)
         if self.now >= leader.stalls_reviewed_at + self.config.election_timeout and self.role is leader:
             stalls.review_stalls(self, leader)
-            if self.role is leader:
-                reachability.review_reachability(self, leader)
+            reachability.review_reachability(self, leader)
 
 
 def _handle_append_reply(member: Member, reply: AppendEntriesReply) -> None:

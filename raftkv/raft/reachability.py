@@ -60,8 +60,8 @@ def record_response(member: Member, follower: Follower, peer: int, could_be_elec
 
 def review_reachability(member: Member, leader: Leader) -> None:
     """Hand over, or report the problem, if the voters cannot connect to this leader. Call this once in each configured
-    election timeout."""
-    if leader.transfer is not None:
+    election timeout, after `review_stalls`, which may have made the leader step down."""
+    if member.role is not leader or leader.transfer is not None:
         return
     voters = member.configuration.voters
     since = member.now - stall_timeout(member)
