@@ -89,7 +89,8 @@ def test_call_knows_its_peer_and_deadline(rpc: Serving, channel: grpc.Channel) -
         response = begin.future(b"x", timeout=timeout)
         call = rpc.next_call().call
         remaining = call.time_remaining()
-        assert remaining is None if timeout is None else remaining is not None and 10 < remaining <= 20
+        # grpcio rounds the timeout that it sends up to three digits.
+        assert remaining is None if timeout is None else remaining is not None and 10 < remaining <= 20.1
         assert call.peer().startswith("127.0.0.1:")
         call.respond(b"y")
         assert response.result() == b"y"
