@@ -81,7 +81,7 @@ class Headroom:
         self._others_bytes = free_bytes - share if share < free_bytes else 0.0
         self._disk_full_at = self.logged_bytes + free_bytes
 
-    def expect_freed(self, size: int) -> None:
+    def expect_freed(self, size: float) -> None:
         """Count this many more bytes as free, or fewer if it is negative, until the next measurement."""
         self._disk_full_at += size
 

@@ -212,10 +212,13 @@ class Snapshots:
         repeated, but without that snapshot the log would fill the disk and stop the member."""
         held = self._storage.held_bytes
         if held and self.headroom.needs_held_space(held, is_saving=self._save is not None):
-            self.headroom.expect_freed(held)  # first, so that a measurement in between is not added to
+            expected = self.headroom.free_disk + held
             self._storage.revoke_held_snapshots()
             self._note(f"stops sending an old snapshot, since the next one needs its {held} bytes of disk space")
             self.kept_log.report_revoked(self._saved_index)
+            # Last, since closing a large file takes long. A measurement meanwhile may or may not include its space, and
+            # if the save had to wait for the next one, the writes could use up that space.
+            self.headroom.expect_freed(max(expected - self.headroom.free_disk, 0))
 
     def _is_behind(self, save: Save) -> bool:
         allowance = max(save.state.state_bytes // 4, _LEAST_ALLOWANCE)

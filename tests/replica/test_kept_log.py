@@ -136,3 +136,25 @@ def test_several_held_snapshots_are_given_up_before_the_log_fills_the_disk(leade
         leader.snapshots.headroom.measured_disk(30 * MIB)
         leader.lone.set("key-0", VALUE)
         assert leader.storage.held_bytes == 0
+
+
+@pytest.mark.parametrize("sees_freed_space", [False, True])
+def test_save_begins_even_if_the_disk_is_measured_while_a_held_snapshot_is_closed(leader, sees_freed_space):
+    headroom = leader.snapshots.headroom
+    close = leader.reader._reader.revoke
+    measured = []
+
+    def measure_and_close():
+        storage = leader.storage
+        used = storage.snapshot_bytes + storage.log_bytes(storage.first_index())
+        measured.append(DISK - used - (0 if sees_freed_space else leader.reader.size))
+        headroom.measured_disk(measured[-1])
+        close()
+
+    leader.reader._reader.revoke = measure_and_close
+    leader.write(10)
+    leader.save()
+    while not measured:
+        assert len(leader.lone.saver.saves) == 1
+        leader.write(1)
+    assert (len(leader.lone.saver.saves), leader.snapshots.failed_count) == (2, 0)
