@@ -21,6 +21,7 @@ from raftkv.doctor import (
 from raftkv.doctor.finding_table import LEVELS, WARNING
 from raftkv.doctor.report import Finding, Report
 from raftkv.doctor.view import ExaminedCluster, look
+from raftkv.protocol.versions import version_key
 
 if TYPE_CHECKING:
     from raftkv.client.client import Client  # a node uses this module, but does not need the client
@@ -118,6 +119,6 @@ def _summary(view: ExaminedCluster) -> str:
     leader = f"member {newest.id} leads" if newest.reply.serving or newest.reply.lease_wait_ms else "none leads"
     if view.hidden_leader is not None:
         leader = f"member {view.hidden_leader.id} leads"
-    versions = sorted({member.reply.version for member in view.responding})
+    versions = sorted({member.reply.version for member in view.responding}, key=version_key)
     version = f", version {' and '.join(versions)}" if versions else ""
     return f"{len(view.responding)} of {len(view.members)} members respond, {leader}{version}"

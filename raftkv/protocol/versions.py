@@ -48,18 +48,26 @@ TOO_OLD: Final = (
 """The rest of the message about a node that is refused as too old. It follows the node's name."""
 
 
+def version_key(version: str) -> tuple[tuple[int, ...], bool]:
+    """Return a key that orders versions by their numbers, so that 1.10.0 follows 1.9.0. A pre-release comes before its
+    release."""
+    numbers = re.split(r"[^\d._]", version)[0]
+    is_final = not version[len(numbers) :].startswith(("a", "b", "rc", "dev"))
+    return tuple(map(int, re.findall(r"\d{1,9}", numbers))), is_final
+
+
 def is_too_old(release: str) -> bool:
     """Whether a release, such as "1.1.0", is older than OLDEST_PEER_RELEASE. False if it is empty."""
-    return [] < _numbers_of(release) < _numbers_of(OLDEST_PEER_RELEASE)
+    return () < _major_and_minor(release) < _major_and_minor(OLDEST_PEER_RELEASE)
 
 
 def refuses_old_peers(release: str) -> bool:
     """Whether a member of this release refuses those for which `is_too_old` holds."""
-    return _numbers_of(release) >= _numbers_of(_FIRST_REFUSING_RELEASE)
+    return _major_and_minor(release) >= _major_and_minor(_FIRST_REFUSING_RELEASE)
 
 
-def _numbers_of(release: str) -> list[int]:
-    return [*map(int, re.findall(r"\d{1,9}", release)[:2])]
+def _major_and_minor(release: str) -> tuple[int, ...]:
+    return version_key(release)[0][:2]
 
 
 def cluster_supports(version: int, recorded: int, reported: Iterable[int]) -> bool | None:

@@ -73,6 +73,13 @@ def test_nothing_is_wrong_with_a_healthy_cluster():
     assert report.text() == "all is well: 3 of 3 members respond, member 1 leads, version 1.0"
 
 
+def test_summary_lists_the_versions_from_the_oldest_to_the_newest():
+    seen = cluster()
+    for member, version in zip(seen, ["1.10.0", "1.9.0", "1.10.0rc1"], strict=True):
+        member.reply.version = version
+    assert "version 1.9.0 and 1.10.0rc1 and 1.10.0)" in report_on(ExaminedCluster(seen)).text()
+
+
 @pytest.mark.parametrize("version", ["1.4.0", "1.4.1", "1.10.0", "2.0.0"])
 def test_members_that_are_too_old_are_named_before_the_symptoms(version):
     seen = cluster()

@@ -225,7 +225,7 @@ def test_recovery_on_a_removed_machine_is_seen(replacing, monkeypatch):
 def test_wrong_arguments_name_the_fix():
     for form in "systemd", "compose", "kubernetes":
         set_up(form, "kv-0", "--for", form)
-    write_wheel("raftkv-1.4.0")
+    write_wheel("raftkv-1.10.0")
     write_wheel("raftkv-1.5.0").write_text("cut off")
     for words, fix in {
         "kubernetes": "kubectl apply -f kubernetes/kubernetes",
@@ -235,7 +235,7 @@ def test_wrong_arguments_name_the_fix():
         "compose --package wheels": "--image",
         "systemd --package missing": "No such file",
         "systemd --package .": "no wheel of raftkv",
-        "systemd --package wheels": "only one version",
+        "systemd --package wheels": "has raftkv 1.5.0 and 1.10.0; keep only one version",
         "systemd --package wheels/raftkv-1.5.0-py3-none-any.whl": "damaged",
     }.items():
         status, said = apply(*words.split())

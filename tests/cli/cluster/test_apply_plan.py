@@ -274,6 +274,12 @@ def test_run_takes_only_the_safe_steps_and_names_what_is_left(sets, steps, probl
     assert (taken, problem in problems) == (steps, True), problems
 
 
+def test_machine_with_another_version_is_told_the_newest_version_of_the_members():
+    now = Model(added=[4], overrides={4: {"version": "1.8.0"}}).gather_facts()
+    members = {id: replace(member, version=f"1.{min(id + 8, 10)}.0") for id, member in now.members.items()}
+    assert "it has raftkv 1.8.0, and the members have 1.10.0;" in str(plan(replace(now, members=members)))
+
+
 def test_machine_that_a_finished_recovery_has_left_out_is_uninstalled():
     model = Model(removed=[2], voters={1, 3}, data={1: ID, 2: "cd" * 16, 3: ID})
     assert model.apply() == ("revoke 2, install 1, install 3, uninstall 2", "")

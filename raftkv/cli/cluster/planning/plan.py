@@ -15,6 +15,7 @@ from raftkv.cli.cluster.planning.observed import MachineState, ObservedState
 from raftkv.cli.cluster.planning.steps import INSTALLING, Action, Step
 from raftkv.cli.cluster.scripts.ask_cluster import restart_risk
 from raftkv.doctor.folder_checks import differences
+from raftkv.protocol.versions import version_key
 
 NO_LEADER: Final = (
     "no leader responds; a majority of the members must be running, and this computer must reach their client port, "
@@ -215,7 +216,8 @@ def _why_no_addition(observed: ObservedState, state: MachineState) -> str:
         )
     versions = {each.version for each in observed.members.values()} - {""}
     if state.version and versions and state.version not in versions:
-        return f"it has raftkv {state.version}, and the members have {max(versions)}; install the same version on all"
+        newest = max(versions, key=version_key)
+        return f"it has raftkv {state.version}, and the members have {newest}; install the same version on all"
     return ""
 
 

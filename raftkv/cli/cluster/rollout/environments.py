@@ -11,8 +11,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain, count
 from typing import Final, NamedTuple
 
-from raftkv.cli.cluster.rollout.package import RAFTKV, Package, Python, version_key
+from raftkv.cli.cluster.rollout.package import RAFTKV, Package, Python
 from raftkv.cli.program import Failed
+from raftkv.protocol.versions import version_key
 
 _PACKAGES: Final = "/opt/raftkv/packages/"
 _OLDEST_MINOR: Final = 10

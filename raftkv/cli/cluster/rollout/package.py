@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from raftkv.cli.arguments import WrongUsage
 from raftkv.cli.cluster.scripts.inspect_python import content_digest, project_name
+from raftkv.protocol.versions import version_key
 
 RAFTKV: Final = "raftkv"
 _FILE_NAME: Final = re.compile(r"([\w.]+)-(\d[\w.+!]*)(?:-\d[\w.]*)?-([\w.]+)-([\w.]+)-([\w.]+)\.whl", re.ASCII)
@@ -95,12 +96,6 @@ class Package(NamedTuple):
         return [each for each in self.misfits(python) if each.project in required]
 
 
-def version_key(version: str) -> tuple[tuple[int, ...], bool]:
-    """Return a key that orders versions by their numbers, and puts a pre-release before its release."""
-    numbers = re.split(r"[^\d._]", version)[0]
-    return tuple(map(int, re.findall(r"\d+", numbers))), not version[len(numbers) :].startswith(("a", "b", "rc", "dev"))
-
-
 def read_package(path: Path) -> Package:
     """Read a wheel, or a directory of wheels. Raises WrongUsage."""
     try:
@@ -111,8 +106,8 @@ def read_package(path: Path) -> Package:
     own = [found[2] for found in names.values() if found[1] == RAFTKV]
     if not own:
         raise WrongUsage(f"{path} has no wheel of raftkv; `pip wheel --no-deps .` in a clone builds one")
-    if len({*own}) > 1:
-        raise WrongUsage(f"{path} has raftkv {' and '.join(sorted({*own}))}; keep only one version there")
+    if len(versions := sorted({*own}, key=version_key)) > 1:
+        raise WrongUsage(f"{path} has raftkv {' and '.join(versions)}; keep only one version there")
     wheels = tuple(_read_wheel(each, found, files[each]) for each, found in names.items())
     return Package(own[0], wheels, len(wheels) > len(own))
 

@@ -17,7 +17,7 @@ from raftkv.cli.cluster.folder import Machine
 from raftkv.cli.cluster.planning.observed import MachineState
 from raftkv.cli.cluster.rendering.variables import PEER_LISTS, decoded, effective_lines
 from raftkv.cli.cluster.rollout.environments import Target
-from raftkv.cli.cluster.rollout.package import version_key
+from raftkv.protocol.versions import version_key
 
 Files = Mapping[str, bytes]
 Facts = Mapping[str, str]
