@@ -1,7 +1,8 @@
-"""The memory that a node needs when it has reached the limits that are set. docs/operating/sizing.md explains it.
+"""The memory that a node needs when it has reached the limits that are set.
 
 This margin is wider than that of a budget (budget.py): a node with this much memory never slows down writes or restarts
-for lack of memory. `raftkv setup` uses it.
+for lack of memory. `raftkv setup` uses it, and docs/operating/sizing.md gives operators the resulting formula.
+benchmarks/sizes/large_state.py checks it on real nodes, though with less data than the default limit.
 
 All sizes are in bytes. `state`, `history` and `unsent` are MAX_STATE_BYTES, MAX_HISTORY_BYTES and MAX_UNSENT_BYTES.
 """
@@ -16,7 +17,9 @@ from raftkv.protocol.units import show_bytes
 
 _COPIES: Final = 2.2
 """The memory per byte of state and history. A follower holds a second copy of the state while it installs a
-snapshot, and each copy takes a tenth more than it counts."""
+snapshot, and each copy takes a tenth more than it counts. The second copy also covers the values that are overwritten
+while a snapshot is saved. The indexes of queues and locks are not counted: if nearly all keys belong to small queues
+and locks, these take most of the second copy's memory."""
 _COPIES_OF_RESPONSES: Final = 4
 """A response exists in several forms while it is built, encoded, framed and encrypted."""
 _NODE_BYTES: Final = 400e6

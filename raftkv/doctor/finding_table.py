@@ -83,7 +83,7 @@ GENERAL: Final[Mapping[str, Row]] = {
     "state_full": Row(
         WARNING,
         Exit.FAILS,
-        "The size of the data is close to [its limit](sizing.md#the-limit-of-the-state)",
+        "The size of the data is close to [its limit](limits.md#the-limit-of-the-state)",
         other_level="critical at the limit",
     ),
     "full_after_upgrade": Row(
@@ -101,7 +101,7 @@ GENERAL: Final[Mapping[str, Row]] = {
     "limit_near": Row(
         WARNING,
         Exit.FAILS,
-        "A member uses over 80% of [its limit](sizing.md#all-limits) of leases, watches, streams, connections or open"
+        "A member uses over 80% of [its limit](limits.md#all-limits) of leases, watches, streams, connections or open"
         " files",
     ),
     "limit_reached": Row(
@@ -199,7 +199,7 @@ GENERAL: Final[Mapping[str, Row]] = {
     "history_short": Row(
         WARNING,
         Exit.FAILS,
-        "[The history](sizing.md#the-history) is shorter than `HISTORY_RETENTION` because of its size limit",
+        "[The history](limits.md#the-history) is shorter than `HISTORY_RETENTION` because of its size limit",
     ),
     "missing_packages": Row(WARNING, Exit.FAILS, "A node runs without some dependencies"),
     "pure_python": Row(WARNING, Exit.FAILS, "The package protobuf runs without its C extension, which is slow"),

@@ -1,6 +1,6 @@
 """Shows how much of each limit the clients use, and logs when one of `CLIENT_LIMITS` refuses them.
 
-The store, quotas and the history have metrics of their own. docs/operating/sizing.md lists all limits.
+The store, quotas and the history have metrics of their own. docs/operating/limits.md lists all limits.
 """
 
 from __future__ import annotations

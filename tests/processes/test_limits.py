@@ -128,7 +128,7 @@ def test_streams_are_limited_and_the_manual_lists_every_limit(make_cluster):
         assert_reported(node, client, "streams of etcd's API", "MAX_CLIENT_STREAMS")
     unused = [f'raftkv_limit_used{{limit="{name}"}} 0\n' for name in ("other_streams", "watches")]
     wait_until(lambda: all(line in metrics_at(node.address) for line in unused), "the end of the streams")
-    manual = (ROOT / "docs/operating/sizing.md").read_text()
+    manual = (ROOT / "docs/operating/limits.md").read_text()
     assert {
         name for name in re.findall(r'limit="(\w+)"', metrics_at(node.address)) if f"`{name}`" not in manual
     } == set()

@@ -37,7 +37,7 @@ from raftkv.server.host import Host
 from raftkv.wire.etcd.rpc_pb2 import LeaseGrantRequest
 
 STATE_BYTES_PER_LEASE: Final = 16 << 10
-"""One lease is allowed for each multiple of this size in MAX_STATE_BYTES. A lease takes about 660 bytes, so all leases
+"""One lease is allowed for each multiple of this size in MAX_STATE_BYTES. A lease takes about 700 bytes, so all leases
 together take 4% of that limit."""
 _FREE_BYTES_PER_LEASE: Final = 2 << 10
 """If the machines have lowered MAX_STATE_BYTES, one lease is allowed for each multiple of this size that the keys leave
