@@ -8,6 +8,7 @@ import zipfile
 
 import pytest
 
+from raftkv import __version__
 from tests.hosts.cache import release, this_tree
 from tests.hosts.images import IMAGE, OLD_IMAGE
 from tests.hosts.manual import commands
@@ -17,7 +18,7 @@ from tests.hosts.test_restarts import PORT_OF_SSH, TYPO
 from tests.hosts.writer import Writer
 from tests.support.long_tests import long_test
 from tests.support.processes import wait_until
-from tests.support.releases import BEFORE_APPLY
+from tests.support.releases import BEFORE_APPLY, LAST_RELEASE
 from tests.support.settings import FAIRLY_STEADY
 
 pytestmark = long_test
@@ -147,6 +148,22 @@ def test_cluster_goes_back_to_1_4_0(cluster):
     with Writer(cluster.network):
         follow(cluster, commands("upgrading.md", "Upgrade member by member"))
         assert are_new(cluster) == {False}
+
+
+@only_systemd
+def test_tools_of_the_last_release_upgrade_to_this_one_and_go_back(cluster):
+    cluster.set_up(program=release(LAST_RELEASE))
+    with Writer(cluster.network):
+        for program in this_tree(), release(LAST_RELEASE):
+            version = program.wheel.name.split("-")[1]
+            cluster.admin.run("rm -rf wheels")
+            gather_wheels(cluster, program)
+            said = apply(cluster, "--package wheels")
+            assert ("downgrade" in said) == (version != __version__)
+            assert sum("restart" in each for each in steps_in(said)) == 3
+            assert "nothing to do" in apply(cluster, "--package wheels")
+            report = cluster.admin.attempt("raftkv doctor --profile cluster/admin").stdout  # a busy disk may be slow
+            assert re.search(rf"3 of 3 members respond, member \d leads, version {version}\b(?! and)", report)
 
 
 @only_systemd
