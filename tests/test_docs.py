@@ -265,13 +265,13 @@ NAMED_BY_RELEASES = {
 
 
 def test_headings_that_messages_and_alerts_name_exist():
-    sources = [*(ROOT / "raftkv").rglob("*.py"), ROOT / "deploy/monitoring/alerts.yml"]
+    sources = [*(ROOT / "raftkv").rglob("*.py"), *(ROOT / "deploy").rglob("*.y*ml")]
     named = re.findall(r'"([A-Z][\w ,-]+)" in the manual', "".join(path.read_text("utf-8") for path in sources))
     headings = re.findall(r"^#+ ([^:\n]*)", "".join(path.read_text("utf-8") for path in PAGES), re.MULTILINE)
     assert NAMED_BY_RELEASES.union(named) - set(headings) == set()
 
 
-@pytest.mark.parametrize("page", ["backup", "deployment", "monitoring", "sizing", "tls"])
+@pytest.mark.parametrize("page", ["backup", "deployment", "limits", "monitoring", "sizing", "tls"])
 def test_pages_that_released_settings_and_units_name_exist(page):
     assert exists(f"operating/{page}.md")
 

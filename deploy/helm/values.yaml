@@ -18,7 +18,7 @@ founders: 3
 addedMembers: 0
 
 # The resources of each member, in Kubernetes' units (4Gi, not 4GiB). The store's limits follow its memory and its
-# volume. Give it at least 256Mi of memory and 1Gi of storage; see "Sizing and limits" in the manual.
+# volume. Give it at least 256Mi of memory and 1Gi of storage; see "Sizing" in the manual.
 cpu: 500m
 memory: 4Gi
 storage: 10Gi

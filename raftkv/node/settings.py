@@ -37,7 +37,6 @@ _MUCH_MEMORY: Final = 4096 * MIB
 """With this much memory, a node lowers none of its limits for clients."""
 _CONNECTION_BYTES: Final = 12 << 10
 _TLS_CONNECTION_BYTES: Final = 32 << 10
-"""The memory that is allowed for a connection. Measured, one takes about 4 KB, or 20 KB with TLS."""
 """The memory of an idle client of the Python library: its connection and its stream, in the node and in the kernel."""
 _WATCH_BYTES: Final = 600
 _STREAM_BYTES: Final = 4 << 10
