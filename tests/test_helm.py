@@ -199,6 +199,17 @@ def test_parent_chart_switches_the_chart_and_adds_its_pull_secrets(tmp_path):
 
 
 @needs_helm
+@pytest.mark.parametrize(
+    ("given", "names"),
+    [("a", ""), ({"enabled": False}, ""), ([{"name": "a", "password": "secret"}, {"registry": "b"}, "", None], "a")],
+    ids=["text", "map", "other fields"],
+)
+def test_global_pull_secrets_may_have_the_form_of_another_chart(given, names):
+    members = rendered(imagePullSecrets=["z"], **{"global": {"imagePullSecrets": given}})["StatefulSet", "kv"]
+    assert members["spec"]["template"]["spec"]["imagePullSecrets"] == [{"name": name} for name in names + "z"]
+
+
+@needs_helm
 def test_values_that_an_upgrade_reuses_need_none_of_the_later_ones():
     later = [*PLACEMENT, "podLabels", "podAnnotations", "resources", "networkPolicy", "monitoring", "appAdd"]
     without = {**dict.fromkeys(later), "tls": ISSUER | {"privateKey": None}, "backup": {"resources": None}}

@@ -39,9 +39,13 @@ securityContext:
   fsGroup: 10001
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: { type: RuntimeDefault }
+{{- /* `global` belongs to a parent chart, so its imagePullSecrets may have a form that is meant for other charts. */}}
+{{- $global := (.Values.global).imagePullSecrets }}
 {{- $pullSecrets := list }}
-{{- range concat ((.Values.global).imagePullSecrets | default list) (.Values.imagePullSecrets | default list) }}
-  {{- $pullSecrets = append $pullSecrets (ternary (dict "name" .) . (kindIs "string" .)) }}
+{{- range concat (ternary $global list (kindIs "slice" $global)) (.Values.imagePullSecrets | default list) }}
+  {{- with get (ternary . (dict "name" .) (kindIs "map" .)) "name" }}
+    {{- $pullSecrets = append $pullSecrets (dict "name" .) }}
+  {{- end }}
 {{- end }}
 {{- with $pullSecrets }}
 imagePullSecrets: {{ uniq . | toJson }}
