@@ -556,4 +556,11 @@ def has_lost_name(disk: Disk, path: str, inode: Callable[[], object] | None = No
 
 def has_moved(disk: Disk, directory: str, opened: Disk) -> bool:
     """Whether the path leads to another directory than when `disk.open_directory` returned `opened`, or to none."""
-    return has_lost_name(disk, directory, lambda: opened.inode(directory))
+    if not has_lost_name(disk, directory, lambda: opened.inode(directory)):
+        return False
+    try:
+        opened.inode(directory)
+    except OSError as error:
+        # While a test of an embedding program uses pyfakefs, `os` knows neither the path nor the descriptor.
+        return error.errno != errno.EBADF
+    return True

@@ -1,11 +1,13 @@
 """The data directory of a running node is mounted over, moved, emptied or deleted, or something harmless happens."""
 
+import errno
 import json
 import os
 import shutil
 import subprocess
 import sys
 from contextlib import ExitStack
+from types import SimpleNamespace
 
 import pytest
 
@@ -124,6 +126,20 @@ def test_embedded_node_fails_if_its_directory_is_moved(tmp_path):
     wait_until(lambda: node.error, "the node stops")
     with pytest.raises(OSError, match="is no longer the same directory"):
         node.close()
+
+
+def test_faked_file_system_does_not_count_as_a_move(tmp_path, monkeypatch):
+    """A program's test may use pyfakefs while its process has an embedded node."""
+
+    def stat(path, *, dir_fd=None):
+        number = errno.ENOENT if dir_fd is None else errno.EBADF
+        raise OSError(number, os.strerror(number))
+
+    with Storage(tmp_path, member_id=1, members={1: "a:1"}) as storage, monkeypatch.context() as patch:
+        patch.setattr("raftkv.storage.disk.os", SimpleNamespace(**vars(os) | {"stat": stat}))
+        storage.refuse_moved()
+        assert not storage.is_deleted()
+        assert not storage.damage.has_lost_files()
 
 
 def test_node_does_not_start_in_a_directory_that_was_mounted_while_it_asked_its_peers(tmp_path, monkeypatch):
