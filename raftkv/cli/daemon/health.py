@@ -31,8 +31,7 @@ def check_health(address: str, config: NodeConfig, page: str = "/readyz") -> str
     if not address:
         return "it has not joined yet"
     host, _, port = address.rpartition(":")
-    # A node on [::] accepts IPv4 too, and ::1 does not exist if IPv6 is switched off.
-    host = "127.0.0.1" if host in ("", "0.0.0.0", "[::]") else system_host(host)
+    host = _loopback() if host == "[::]" else "127.0.0.1" if host in ("", "0.0.0.0") else system_host(host)
     try:
         if endpoint.is_unix:
             with socket.socket(socket.AF_UNIX) as connected:
@@ -49,6 +48,16 @@ def check_health(address: str, config: NodeConfig, page: str = "/readyz") -> str
             return _probe(connected, page)
     except (OSError, http.client.HTTPException) as error:
         return f"{address}: {getattr(error, 'strerror', None) or error or type(error).__name__}"
+
+
+def _loopback() -> str:
+    """Return where to ask a node on [::]. It accepts IPv4 too, and the machine may have only one of the two."""
+    try:
+        with socket.socket() as trial:
+            trial.bind(("127.0.0.1", 0))
+    except OSError:
+        return "::1"
+    return "127.0.0.1"
 
 
 def _probe(connected: socket.socket, page: str) -> str:

@@ -1,5 +1,6 @@
 """The health check of a container: `raftkv-node --health` and `--live`."""
 
+import errno
 import socket
 
 import pytest
@@ -48,6 +49,22 @@ def test_node_on_all_ipv6_addresses_is_asked_over_ipv4_which_works_even_if_ipv6_
         cluster[1].start()
         config = NodeConfig(listen=cluster.addresses[0].replace("127.0.0.1", "[::]"))
         wait_until(lambda: check_health("", config) == "", "it is ready", 30)
+
+
+def test_node_on_all_ipv6_addresses_is_asked_over_ipv6_if_there_is_no_ipv4(monkeypatch):
+    asked = []
+
+    def bind(self, address):
+        raise OSError(errno.EADDRNOTAVAIL, "Cannot assign requested address")
+
+    def connect(address, *arguments, **options):
+        asked.append(address)
+        raise ConnectionRefusedError
+
+    monkeypatch.setattr(socket.socket, "bind", bind)
+    monkeypatch.setattr(socket, "create_connection", connect)
+    check_health("", NodeConfig(listen="[::]:1"))
+    assert asked == [("::1", 1)]
 
 
 @pytest.mark.parametrize("client_certs", ["optional", "required"])
