@@ -5,6 +5,9 @@ import pytest
 from raftkv.state.coordination.job_times import RecentQueues
 from tests.ageing import probe
 from tests.ageing.check import ALLOWED_GROWTH, count_series, problems_in
+from tests.support.long_tests import quick_test
+
+pytestmark = quick_test
 
 
 def samples(figure, *values):

@@ -80,6 +80,7 @@ def gate(tmp_path, background):
 @pytest.fixture(autouse=True)
 def impatient_doctor(monkeypatch):
     monkeypatch.setattr("raftkv.doctor.application_checks._LONG_MS", 1)
+    monkeypatch.setattr("raftkv.doctor.application_checks.is_too_long", lambda seconds, success_duration: seconds > 0)
     monkeypatch.setattr("raftkv.doctor.application_checks.first_few", list)  # earlier tests leave jobs behind
     monkeypatch.setattr("raftkv.doctor.view.PAUSE_S", 0)
 
