@@ -290,9 +290,8 @@ def handle_append_reply(member: Member, reply: AppendEntriesReply) -> bool:
     if reply.round < progress.first_round or not _comes_from_known_incarnation(member, leader, reply):
         return False
     progress.wants_commits = reply.wants_commits
-    progress.delivery.replied_at = member.now
-    if reply.is_busy:
-        progress.delivery.restart()
+    if not reply.is_busy:
+        progress.delivery.replied_at = member.now
     if progress.is_trusted and leader.rounds.acknowledge(reply.sender, reply.round, member.now):
         _observe_round(member, leader)
         renew_lease(member, leader)

@@ -53,7 +53,7 @@ STALLS = [
         ("a large request gets no more time", (_DELIVERY, "Delivery.exceeds"), " + self.allowance", ""),
         ("a retry loses its allowance", _MEASURED, "max(delivery.allowance, allowance)", "allowance"),
         ("a follower hides a long apply", _BUSY, "is_busy=True", "is_busy=False"),
-        ("a long apply is no progress", _REPLY, "reply.is_busy", "False"),
+        ("the time of a long apply counts", _REPLY, "reply.is_busy", "False"),
         ("followers do not learn of it", _REPORT, "request.stall is not follower.stall", "False"),
         ("an outdated report counts", _REPORT, "request.round > follower.stall_round", "True"),
         ("only empty requests report it", _SEND, "if leader.is_stalled or", "if not entries and leader.is_stalled or"),

@@ -414,6 +414,15 @@ def test_followers_in_a_long_apply_cause_no_stall():
     assert waits_quietly(cluster, 15)
 
 
+def test_followers_that_are_busy_now_and_then_do_not_hide_a_stall():
+    cluster = led_by_1(holes=links_from(1))
+    hand_in = cluster.hand_in
+    cluster.hand_in = lambda id, item: hand_in(
+        id, replace(item, is_busy=cluster.now % 3 < 0.3) if isinstance(item, AppendEntriesReply) else item
+    )
+    assert time_to_step_down(cluster) < 15
+
+
 def test_long_search_for_the_place_where_the_logs_agree_is_progress():
     """Each rejection skips one term of the follower's log."""
     logs = {1: [1] * 50 + [60], 2: [1] * 50 + [60], 3: [1, *range(2, 51)]}

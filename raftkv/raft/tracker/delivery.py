@@ -11,7 +11,8 @@ class Delivery:
     """What a leader knows about the way of its entries, or of its snapshot, to one follower. Times are in seconds."""
 
     replied_at: float = -math.inf
-    """When the follower's last reply to an AppendEntries arrived."""
+    """When the follower's last reply to an AppendEntries arrived. A reply that says it is busy does not count, since
+    the entries may be waiting there."""
     waited: float = 0.0
     """For how long the follower has responded since the last progress."""
     allowance: float = 0.0
