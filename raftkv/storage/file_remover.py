@@ -1,7 +1,8 @@
 """Deletes obsolete files in small steps.
 
 Deleting a large file blocks the syncs of other files: on ext4 for 45 ms at 300 MB. Meanwhile this member can't store
-entries. So a file is truncated step by step first, and the caller pauses in between.
+entries. So a file is truncated step by step first, and the caller pauses in between. Only if the log needs the
+space sooner is a file deleted at once.
 
 A snapshot may still be open for a follower or a backup when a newer one replaces it. Such a file is deleted without
 truncation: the reader can finish, and the space becomes free when it closes the file. Until then, the file is *held*.
@@ -9,12 +10,18 @@ truncation: the reader can finish, and the space becomes free when it closes the
 
 from __future__ import annotations
 
+import os
 from collections import deque
-from collections.abc import Generator, Iterable
+from collections.abc import Generator, Iterable, Sequence
 from contextlib import suppress
+from typing import Final
 
+from raftkv.raft.types import Entry, payload_bytes
 from raftkv.storage.disk import Disk
 from raftkv.storage.snapshot_file import SnapshotFile
+
+_SPARE_BYTES: Final = 8 << 20
+"""The space that an append may need besides its payload: for frames, preallocation, a new segment and the metadata."""
 
 
 class FileRemover:
@@ -75,6 +82,17 @@ class FileRemover:
             with suppress(OSError):
                 self._disk.remove(path)
             self._paths.popleft()
+
+    def make_space_for(self, entries: Sequence[Entry]) -> None:
+        """Delete files at once until these entries fit on the disk. A member counts the space of obsolete files as
+        free, but fast writes can outrun `remove`, and a failed write of the log would stop the member."""
+        if not self._paths:
+            return
+        for path in self.paths:
+            with suppress(OSError):  # `remove` may have deleted the file meanwhile, and tolerates the opposite
+                if self._disk.space(os.path.dirname(path))[0] >= payload_bytes(entries) + _SPARE_BYTES:
+                    return
+                self._disk.remove(path)
 
     def _is_held(self, path: str) -> bool:
         return any(reader.name == path and not reader.is_closed for reader in self._holders)

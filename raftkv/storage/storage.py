@@ -272,6 +272,7 @@ class Storage:
     def persist(self, hard_state: HardState | None, entries: Sequence[Entry], commit_index: int) -> None:
         assert_can_persist(self, hard_state, entries, commit_index)
         with self._writing:
+            self._file_remover.make_space_for(entries)
             if hard_state is not None:
                 self._write_metadata(hard_state)
             if entries:

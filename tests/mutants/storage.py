@@ -79,6 +79,11 @@ STORAGE = [
         "tests/storage",
     ),
     one_change(
+        "the log does not get the space of obsolete files",
+        *("storage/file_remover.py", "FileRemover.make_space_for", "if not self._paths:", "if True:"),
+        "tests/storage",
+    ),
+    one_change(
         "a large file is deleted in a single step",
         *("storage/file_remover.py", "FileRemover.remove", "self._disk.shorten(path, self._piece_bytes)", "False"),
         "tests/storage",

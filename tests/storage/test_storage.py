@@ -238,6 +238,20 @@ def test_file_that_could_not_be_deleted_is_deleted_at_the_next_start():
     assert "log-1" not in disk.names(DIRECTORY)
 
 
+def test_log_gets_the_space_of_old_files_that_are_not_deleted_yet():
+    disk = MemoryDisk(capacity_bytes=1 << 30)
+    storage = compacted(disk)
+    deletion = storage.remove_leftovers()
+    next(deletion)
+    append(storage, entries(13, 13))
+    assert "log-1" in disk.names(DIRECTORY)  # with enough space, the deletion keeps its pace
+    disk.capacity_bytes -= storage.space()[0]
+    append(storage, entries(14, 15))
+    list(deletion)
+    disk.capacity_bytes = None
+    assert log_of(reopen_storage(disk, segment_bytes=SEGMENT_BYTES))[-6:] == entries(10, 15)
+
+
 def test_closed_storage_deletes_nothing():
     """Another process may use the directory by then."""
     disk = MemoryDisk()
