@@ -410,7 +410,7 @@ def test_a_directory_that_has_outgrown_its_memory_recovers_by_the_steps_in_the_w
     node.stop()
     with SmallMachines(cluster, {1: 256}) as machines:
         node.start()
-        assert cluster.client(timeout=60).get("pages/9") == PAGE + b"2999"
+        assert cluster.client(timeout=60).get("pages/9") == PAGE + b"02999"
         machines.check()
 
 

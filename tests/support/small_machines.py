@@ -129,7 +129,8 @@ def pipelined(futures, window):
 
 
 def write_pages(client, count, keys, prefix="pages/"):
-    return pipelined((client.set_async(f"{prefix}{n % keys}", PAGE + b"%d" % n) for n in range(count)), 100)
+    """All values have the same size, so that a rewrite passes even if the store's limit has fallen to its size."""
+    return pipelined((client.set_async(f"{prefix}{n % keys}", PAGE + b"%05d" % n) for n in range(count)), 100)
 
 
 def limit_of(cluster):
