@@ -5,7 +5,7 @@ CheckQuorum sees none to step down, but one large entry blocks all later ones. T
 
 Slowness is no stall. Time counts only while the follower responds and is not busy. It does not respond while it waits
 for its disk. The count begins anew when the follower acknowledges an entry, or receives bytes of the pending ones
-(`Raft.measured_delivery`). A busy follower only suspends the count, or frequent long reads there would hide a stall.
+(`Raft.measured_delivery`). A busy moment only suspends the count, or frequent long reads would hide a stall.
 
 A leader whose entries reach no quorum steps down, if the other voters that respond can elect a leader without it.
 Otherwise only it could win again, and could then serve no reads either. So it keeps leading, and reports the stall.

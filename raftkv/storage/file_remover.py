@@ -2,7 +2,7 @@
 
 Deleting a large file blocks the syncs of other files: on ext4 for 45 ms at 300 MB. Meanwhile this member can't store
 entries. So a file is truncated step by step first, and the caller pauses in between. Only if the log needs the
-space sooner is a file deleted at once.
+space sooner is a file emptied at once.
 
 A snapshot may still be open for a follower or a backup when a newer one replaces it. Such a file is deleted without
 truncation: the reader can finish, and the space becomes free when it closes the file. Until then, the file is *held*.
@@ -11,6 +11,7 @@ truncation: the reader can finish, and the space becomes free when it closes the
 from __future__ import annotations
 
 import os
+import sys
 from collections import deque
 from collections.abc import Generator, Iterable, Sequence
 from contextlib import suppress
@@ -84,15 +85,16 @@ class FileRemover:
             self._paths.popleft()
 
     def make_space_for(self, entries: Sequence[Entry]) -> None:
-        """Delete files at once until these entries fit on the disk. A member counts the space of obsolete files as
+        """Empty files at once until these entries fit on the disk. A member counts the space of obsolete files as
         free, but fast writes can outrun `remove`, and a failed write of the log would stop the member."""
         if not self._paths:
             return
         for path in self.paths:
-            with suppress(OSError):  # `remove` may have deleted the file meanwhile, and tolerates the opposite
-                if self._disk.space(os.path.dirname(path))[0] >= payload_bytes(entries) + _SPARE_BYTES:
+            with suppress(OSError):  # `remove` may have deleted the file meanwhile
+                free, size = self._disk.space(os.path.dirname(path))
+                if not size or free >= payload_bytes(entries) + _SPARE_BYTES:  # some file systems report no sizes
                     return
-                self._disk.remove(path)
+                self._disk.shorten(path, sys.maxsize)  # deleting it would free nothing while `remove` has it open
 
     def _is_held(self, path: str) -> bool:
         return any(reader.name == path and not reader.is_closed for reader in self._holders)

@@ -244,7 +244,7 @@ def test_log_gets_the_space_of_old_files_that_are_not_deleted_yet():
     deletion = storage.remove_leftovers()
     next(deletion)
     append(storage, entries(13, 13))
-    assert "log-1" in disk.names(DIRECTORY)  # with enough space, the deletion keeps its pace
+    assert disk.content(LOG)  # with enough space, the deletion keeps its pace
     disk.capacity_bytes -= storage.space()[0]
     append(storage, entries(14, 15))
     list(deletion)
