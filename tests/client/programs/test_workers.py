@@ -142,7 +142,8 @@ def test_result_of_a_job_is_found_by_its_id(place, client):
         stop.set()
         program["add_up"](client, job)
 
-    program = runpy.run_path(str(place["cwd"] / "sums.py"))
+    # Under any other name, Python 3.15 warns when it formats a traceback through this file.
+    program = runpy.run_path(str(place["cwd"] / "sums.py"), run_name="__main__")
     sums = client.queue("sums", max_attempts=1)
     for value, expected in ([], ("done", 0)), (7, ("failed", "'int' object is not iterable")):
         id = sums.put(value)
