@@ -1,19 +1,14 @@
 """The generated code beside a program's own messages, and under the name `generated`."""
 
-import io
 import os
 import pickle
-import re
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
-from google.protobuf import any_pb2, json_format
-from google.protobuf.message import Message
 
 from raftkv.wire import raft_pb2
-from raftkv.wire.pool import use_default_pool
 from tests.support.long_tests import slow_test
 
 ROOT = Path(__file__).parent.parent
@@ -65,44 +60,3 @@ def test_every_message_can_be_pickled():
         for each in outer, *(getattr(outer, nested.name) for nested in descriptor.nested_types):
             assert type(pickle.loads(pickle.dumps(each()))) is each
     assert pickle.loads(pickle.dumps(raft_pb2.LogEntry(term=7))).term == 7
-
-
-class AsInRelease140:
-    def __reduce__(self):
-        return Message.__reduce__(raft_pb2.QueuesResponse.Queue(waiting=7))
-
-
-OLD_PICKLE = pickle.dumps(AsInRelease140())
-"""`QueuesResponse.Queue(waiting=7)`, as protobuf pickles a message of the default pool."""
-
-
-def example_with(name):
-    examples = re.findall(r"```python\n(.*?)```", (ROOT / "CHANGELOG.md").read_text(), re.S)
-    return next(example for example in examples if name in example)
-
-
-@slow_test
-@pytest.mark.parametrize("implementation", ["upb", "python"])
-def test_program_may_ask_for_the_default_pool(implementation):
-    code = f"""{example_with("use_default_pool")}{LIBRARY}
-import pickle
-from google.protobuf import any_pb2, json_format, symbol_database
-packed = any_pb2.Any()
-packed.Pack(raft_pb2.LogEntry(term=7))
-print(json_format.MessageToDict(packed)["term"], symbol_database.Default().GetSymbol("LogEntry") is raft_pb2.LogEntry)
-print(pickle.loads({OLD_PICKLE!r}) == raft_pb2.QueuesResponse.Queue(waiting=7))
-"""
-    assert output(code, PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION=implementation).split() == ["7", "True", "True"]
-
-
-def test_default_pool_is_refused_after_the_import():
-    with pytest.raises(RuntimeError, match="already imported"):
-        use_default_pool()
-
-
-def test_workarounds_of_the_upgrade_notes_need_no_default_pool():
-    packed = any_pb2.Any()
-    packed.Pack(raft_pb2.LogEntry(term=7))
-    assert json_format.MessageToDict(packed, descriptor_pool=raft_pb2.DESCRIPTOR.pool)["term"] == "7"
-    exec(example_with("Unpickler"), names := {})
-    assert names["OldUnpickler"](io.BytesIO(OLD_PICKLE)).load() == raft_pb2.QueuesResponse.Queue(waiting=7)

@@ -59,7 +59,7 @@ def test_status_does_not_call_a_node_unreachable_that_waits_for_init(capsys):
 
 
 def test_add_and_remove_commands_change_the_members(cluster: FakeCluster):
-    done = run(*cluster.addresses, "-c", "ADD 4=[::1]:50051", "-c", "remove 2")
+    done = run(*cluster.addresses, "-c", "MEMBER ADD 4=[::1]:50051", "-c", "MEMBER remove 2")
     assert done.out.decode() == "OK\nOK\n"
     added, removed = cluster.changes
     assert (added.add.id, added.add.address, removed.remove) == (4, "[::1]:50051", 2)
@@ -68,9 +68,9 @@ def test_add_and_remove_commands_change_the_members(cluster: FakeCluster):
 @pytest.mark.parametrize(
     ("command", "error"),
     [
-        ("ADD 4", "expected MEMBER ADD id=address; nothing was done"),
+        ("MEMBER ADD 4", "expected MEMBER ADD id=address; nothing was done"),
         ("ADD four=h:1", "'four' is not a member's id: an id is a whole number from 1 on; nothing was done"),
-        ("ADD 4=h:0", "'h:0': a port lies between 1 and 65535; nothing was done"),
+        ("MEMBER ADD 4=h:0", "'h:0': a port lies between 1 and 65535; nothing was done"),
         ("ADD", "expected MEMBER ADD id=address; nothing was done"),
         ("REMOVE x", "'x' is not a member's id: an id is a whole number from 1 on; nothing was done"),
     ],

@@ -418,7 +418,7 @@ def test_ctrl_c_during_a_write_gives_an_unknown_outcome(cluster):
     ("command", "nothing"),
     [
         ("SET k 1", "the write was not applied"),
-        ("ADD 4=127.0.0.1:1", "nothing was done"),
+        ("MEMBER ADD 4=127.0.0.1:1", "nothing was done"),
         ("TRANSFER", "nothing was done"),
         ("BACKUP {tmp_path}/monday", "no backup was made"),
         ("GET k", "nothing was read"),

@@ -66,7 +66,7 @@ def test_blank_line_is_not_a_command(line):
         ("STATUS now", "expected STATUS;"),
         ("backup kv1:50051 monday", r"expected BACKUP path .*; the address goes before .* kv1:50051 BACKUP path;"),
         ("GET 127.0.0.1:50051 k", r"expected GET key; the address goes before .* 127.0.0.1:50051 GET key;"),
-        ("ADD 4 10.0.0.4:50051", "expected MEMBER ADD id=address, as in MEMBER ADD 4=10.0.0.4:2380;"),
+        ("MEMBER ADD 4 10.0.0.4:50051", "expected MEMBER ADD id=address, as in MEMBER ADD 4=10.0.0.4:2380;"),
         ("EXPORT app/ --revision 7 > lost", "expected EXPORT .*; to write a file, run this in your shell: .* > FILE"),
         ("GET user:1 user:2", "expected GET key, and quotes around a word with blanks in it"),
         ("BACKUP /my disk/monday", "expected BACKUP path .*, and quotes around a word with blanks in it"),

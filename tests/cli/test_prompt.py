@@ -276,8 +276,8 @@ def test_tab_completes_keys_that_were_listed_and_members(terminal, its_cluster):
     terminal.type(ENTER)
     terminal.expect("1\r\n")
     terminal.expect(PROMPT)
-    terminal.type("ADD 3" + TAB)
-    terminal.expect(f"ADD 3={its_cluster.addresses[2]}")
+    terminal.type("MEMBER ADD 3" + TAB)
+    terminal.expect(f"MEMBER ADD 3={its_cluster.addresses[2]}")
 
 
 @pytest.fixture
@@ -355,8 +355,8 @@ def test_members_are_offered_by_id_and_to_add_by_address(known):
     assert offered(known, "member remove ") == offered(known, "remove ") == ["1", "2", "13"]
     assert offered(known, "TRANSFER 1") == ["1", "13"]
     learn(known, "MEMBER REMOVE 13", "OK")
-    learn(known, "REMOVE 2", None)  # it failed
-    learn(known, "ADD 4=h:4", "OK")
+    learn(known, "MEMBER REMOVE 2", None)  # it failed
+    learn(known, "MEMBER ADD 4=h:4", "OK")
     assert offered(known, "remove ") == ["1", "2", "4"]
     assert offered(known, "add 1") == ["1=h:1", "13=h:13"], "who has been removed may be wanted back"
     learn(known, "MEMBERS", [ClusterMember(7, "h:7", is_learner=False, is_leader=True)])

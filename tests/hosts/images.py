@@ -8,7 +8,7 @@ import shutil
 
 from tests.hosts.cache import cached, execute, release, this_tree
 from tests.hosts.hosts import FOR_CONTAINERS, Network
-from tests.support.releases import BEFORE_HUNG_STATE, LAST_RELEASE
+from tests.support.releases import LAST_RELEASE, RELEASES
 
 IMAGE = "registry.example.com/raftkv:1"
 """That of this tree, by the name that the manual gives it."""
@@ -68,7 +68,7 @@ def _built(name):
         IMAGE: this_tree,
         OLD_IMAGE: release,
         LAST_IMAGE: lambda: release(LAST_RELEASE),
-        IMAGE_OF_1_6: lambda: release(BEFORE_HUNG_STATE),
+        IMAGE_OF_1_6: lambda: release(RELEASES["1.6.0"]),
     }[name]()
     earlier = None if name == OLD_IMAGE else _built(OLD_IMAGE)
     return cached("image", (name, program, earlier, _IMPORT_PYTHON, _BUILD), build)

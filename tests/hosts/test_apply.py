@@ -18,7 +18,7 @@ from tests.hosts.test_restarts import PORT_OF_SSH, TYPO
 from tests.hosts.writer import Writer
 from tests.support.long_tests import long_test
 from tests.support.processes import wait_until
-from tests.support.releases import BEFORE_APPLY, LAST_RELEASE
+from tests.support.releases import LAST_RELEASE, RELEASES
 from tests.support.settings import FAIRLY_STEADY
 
 pytestmark = long_test
@@ -131,7 +131,7 @@ def are_new(cluster):
 
 @only_systemd
 def test_upgrade_from_1_4_0_is_interrupted_at_each_step(cluster):
-    cluster.set_up(program=release(BEFORE_APPLY))
+    cluster.set_up(program=release(RELEASES["1.4.0"]))
     gather_wheels(cluster, this_tree())
     with Writer(cluster.network):
         cluster.admin.use(None)
@@ -144,7 +144,7 @@ def test_upgrade_from_1_4_0_is_interrupted_at_each_step(cluster):
 @only_systemd
 def test_cluster_goes_back_to_1_4_0(cluster):
     cluster.set_up()
-    gather_wheels(cluster, release(BEFORE_APPLY))
+    gather_wheels(cluster, release(RELEASES["1.4.0"]))
     with Writer(cluster.network):
         follow(cluster, commands("upgrading.md", "Upgrade member by member"))
         assert are_new(cluster) == {False}

@@ -12,7 +12,7 @@ from tests.hosts.images import IMAGE, IMAGE_OF_1_6
 from tests.hosts.kubernetes import KUBECTL, ROLLED_OUT, Kubernetes
 from tests.hosts.manual import blocks
 from tests.support.long_tests import long_test
-from tests.support.releases import BEFORE_HUNG_STATE
+from tests.support.releases import RELEASES
 
 pytestmark = long_test
 
@@ -24,7 +24,7 @@ NODES = "cluster/kubernetes/nodes.yaml"
 def kubernetes():
     with Network() as network:
         node = Kubernetes(network, IMAGE_OF_1_6)
-        node.create_released_cluster(release(BEFORE_HUNG_STATE), IMAGE_OF_1_6)
+        node.create_released_cluster(release(RELEASES["1.6.0"]), IMAGE_OF_1_6)
         yield node
 
 

@@ -7,10 +7,10 @@ from tests.hosts.manual import commands
 from tests.hosts.test_apply import apply, follow, gather_wheels, set_common, steps_in
 from tests.hosts.writer import Writer
 from tests.support.long_tests import long_test
-from tests.support.releases import BEFORE_APPLY, BEFORE_WINDOWS
+from tests.support.releases import RELEASES
 
 pytestmark = [long_test, pytest.mark.parametrize("form", ["systemd"])]
-FIRST_APPLY = BEFORE_WINDOWS
+FIRST_APPLY = RELEASES["1.5.0"]
 """1.5.0, which named an environment by the bytes of its wheels."""
 REPLACE_PYTHON = "mv /usr/bin/python3.13 ~; ln -sf /opt/python/bin/python3 /usr/bin/python3"
 
@@ -39,7 +39,7 @@ def test_installation_by_1_5_0_is_recognized_and_rebuilt_only_where_python_is_re
     admin.run(f"python -m zipfile -e {wheel} unpacked; python -m zipfile -c {wheel} unpacked/*")
     with Writer(cluster.network):
         apply(cluster, "--package wheels")
-        assert "1.5.0 -> 1.4.0 (downgrade)" in apply(cluster, f"--dry-run --package {release(BEFORE_APPLY).wheel}")
+        assert "1.5.0 -> 1.4.0 (downgrade)" in apply(cluster, f"--dry-run --package {release(RELEASES['1.4.0']).wheel}")
 
         cluster[2].run(REPLACE_PYTHON)
         assert "10.0.0.2: the installed raftkv no longer runs" in apply(cluster, status=1)

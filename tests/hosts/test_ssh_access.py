@@ -7,7 +7,7 @@ from tests.hosts.manual import commands
 from tests.hosts.test_apply import apply, are_new, gather_wheels, set_common
 from tests.hosts.writer import Writer
 from tests.support.long_tests import long_test
-from tests.support.releases import BEFORE_APPLY
+from tests.support.releases import RELEASES
 
 pytestmark = [long_test, pytest.mark.parametrize("form", ["systemd"])]
 WITH_FIREWALL = ("--capability=CAP_NET_ADMIN",)
@@ -61,7 +61,7 @@ def test_installation_and_upgrade_through_a_bastion_with_a_sudo_password_and_a_l
     assert not admin.succeeds("timeout 2 bash -c ': </dev/tcp/10.0.0.1/22'")
     admin.run(commands("setup.md", "Start the cluster")[0])
     set_common(cluster)
-    gather_wheels(cluster, release(BEFORE_APPLY))
+    gather_wheels(cluster, release(RELEASES["1.4.0"]))
     install, init, *others = commands("setup.md", "Private addresses and bastions")
     assert run(f"{install} --yes --verbose").splitlines()[-1].strip() == init
     for command in init, *others:

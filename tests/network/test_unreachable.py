@@ -10,7 +10,7 @@ from tests.nemesis import sandbox
 from tests.network.test_translation import why_not
 from tests.support.long_tests import long_test
 from tests.support.processes import ROOT
-from tests.support.releases import BEFORE_CONNECTION_CHECKS, has_commit
+from tests.support.releases import LAST_RELEASE, has_commit
 
 
 @long_test
@@ -35,7 +35,7 @@ from tests.support.releases import BEFORE_CONNECTION_CHECKS, has_commit
         "saturated_links tls",
         "leader_runs_out_of_descriptors",
         "no_fault nat",
-        "followers_that_give_no_evidence mixed",
+        "dropping_firewall mixed",
         "new_address",
         "new_address_needs_no_restart everywhere",
         "own_name_on_loopback_with_join",
@@ -43,7 +43,7 @@ from tests.support.releases import BEFORE_CONNECTION_CHECKS, has_commit
     ],
 )
 def test_majority_serves_whatever_happens_to_an_address(words, tmp_path):
-    if "mixed" in words and not has_commit(BEFORE_CONNECTION_CHECKS):
+    if "mixed" in words and not has_commit(LAST_RELEASE):
         pytest.skip("this checkout lacks the release's commit")
     command = sandbox.command([sys.executable, "-m", "tests.network.unreachable", str(tmp_path), *words.split()])
     done = subprocess.run(

@@ -10,7 +10,7 @@ from tests.nemesis import sandbox
 from tests.network.test_translation import why_not
 from tests.support.long_tests import long_test
 from tests.support.processes import ROOT
-from tests.support.releases import BEFORE_STALLS, has_commit
+from tests.support.releases import LAST_RELEASE, has_commit
 
 
 @long_test
@@ -33,7 +33,7 @@ from tests.support.releases import BEFORE_STALLS, has_commit
         "second_term_without_a_handshake tls",
         "follower tls",
         "follower grpcio",
-        "followers_that_cannot_report_an_apply mixed",
+        "all_links mixed",
         "snapshot",
         "snapshot grpcio",
         "thin_link",
@@ -47,7 +47,7 @@ from tests.support.releases import BEFORE_STALLS, has_commit
     ],
 )
 def test_only_lost_packets_count_as_a_stall(words, tmp_path):
-    if "mixed" in words and not has_commit(BEFORE_STALLS):
+    if "mixed" in words and not has_commit(LAST_RELEASE):
         pytest.skip("this checkout lacks the release's commit")
     command = sandbox.command([sys.executable, "-m", "tests.network.wrong_mtu", str(tmp_path), *words.split()])
     done = subprocess.run(

@@ -17,7 +17,6 @@ from raftkv.doctor.diagnosis import diagnose
 from tests.nemesis.sandbox import run
 from tests.network.wrong_mtu import IDS, RoutedCluster, build_network, host, limit_links_to
 from tests.support.processes import Cluster, unexpected_in, wait_until
-from tests.support.releases import BEFORE_CONNECTION_CHECKS
 
 ROUTER = 0
 LONGER_THAN_A_HANDOVER_S = 25
@@ -26,8 +25,6 @@ LONGER_THAN_A_HANDOVER_S = 25
 class NamedCluster(RoutedCluster):
     """Further options: "everywhere" for nodes that listen on all addresses, "nat" for a leader behind address
     translation, and "dns" for a name server that is down, so that a missing name is a temporary failure."""
-
-    old_release = BEFORE_CONNECTION_CHECKS
 
     def __init__(self, directory, options):
         super().__init__(directory, options, host_of=lambda id: f"kv{id}")
@@ -217,13 +214,6 @@ def leader_runs_out_of_descriptors(cluster):
         wait_until(lambda: cluster[2].status(10) and time.monotonic() > end, "the moment is over")
         resource.prlimit(pid, resource.RLIMIT_NOFILE, limits)
     _expect_calm(cluster, 15)
-
-
-def followers_that_give_no_evidence(cluster):
-    firewall(1, NEW_CONNECTIONS)
-    assert not cluster.writes("blocked", timeout=LONGER_THAN_A_HANDOVER_S)
-    firewall(1, "")
-    _expect_calm(cluster, 0)
 
 
 # ---- a machine gets another address ----------------------------------------------------------------------------------

@@ -24,7 +24,7 @@ from tests.nemesis.sandbox import furnish, run
 from tests.support.certificates import Authority
 from tests.support.hung_disks import hung_disk, node_with_hanging_disk, slow_disk
 from tests.support.processes import Cluster, unexpected_in, wait_until
-from tests.support.releases import BEFORE_STALLS, program_of
+from tests.support.releases import LAST_RELEASE, program_of
 
 IDS = 1, 2, 3
 LARGE = "x" * 3000
@@ -42,9 +42,7 @@ def connections_of(id):
 
 class RoutedCluster(Cluster):
     """Node 1 leads at first. `options` may have "grpcio", "tls", "large" for values of HUGE_BYTES, and "mixed" for
-    followers of `old_release`."""
-
-    old_release = BEFORE_STALLS
+    followers of the last release."""
 
     def __init__(self, directory, options, host_of=host):
         settings = {"SNAPSHOT_LOG_BYTES": 1 << 20, "KEPT_LOG_BYTES": 1, "MAX_VALUE_BYTES": 1 << 20}
@@ -62,7 +60,7 @@ class RoutedCluster(Cluster):
         super().__init__(directory, settings=settings, addresses=[f"{host_of(id)}:7001" for id in IDS])
         self.ca = settings.get("TLS_CA")
         self.launcher = lambda node: ["ip", "netns", "exec", f"n{node.id}"]
-        self._script = program_of(self.old_release, directory / "release") if "mixed" in options else None
+        self._script = program_of(LAST_RELEASE, directory / "release") if "mixed" in options else None
 
     def start_node(self, id):
         script = [self._script] if self._script and id != 1 else []
@@ -238,15 +236,6 @@ def follower(cluster):
     drop_large_packets(IDS, [3])
     assert cluster.writes(LARGE)
     _expect_stall_at_3(cluster)
-
-
-def followers_that_cannot_report_an_apply(cluster):
-    """The leader cannot tell the fault from their long apply, so it waits, as a leader of their release does."""
-    drop_large_packets([1])
-    assert not cluster.writes(LARGE, timeout=20)
-    drop_large_packets([])
-    wait_until(lambda: cluster.writes(LARGE), "the stall ends")
-    _expect_no_stall(cluster)
 
 
 def snapshot(cluster):

@@ -3,23 +3,20 @@
 import pytest
 
 from tests.nemesis.data_faults import empty, wait_healed
-from tests.support.long_tests import slow_variants
 from tests.support.processes import Cluster
-from tests.support.releases import BEFORE_BACKLOGS, LAST_RELEASE, program_of
+from tests.support.releases import LAST_RELEASE, program_of
 
 SETTINGS = {"SEGMENT_BYTES": 1 << 15, "SNAPSHOT_LOG_BYTES": 1 << 16, "KEPT_LOG_BYTES": 1 << 14}
 
 
 @pytest.mark.builtin_transport  # the release has no other
-@slow_variants
-@pytest.mark.parametrize("release", [LAST_RELEASE, BEFORE_BACKLOGS])
-def test_directories_go_to_the_last_release_and_back(release, tmp_path):
+def test_directories_go_to_the_last_release_and_back(tmp_path):
     """The release writes past the padding, and leaves the commit mark behind: neither may look like damage.
 
     Node 3 stays with the release. Once all members are upgraded, they raise the version of the state machine."""
     written = {}
     with Cluster(tmp_path / "cluster", settings=SETTINGS) as cluster:
-        present, released = cluster.program, [str(program_of(release, tmp_path / "released"))]
+        present, released = cluster.program, [str(program_of(LAST_RELEASE, tmp_path / "released"))]
         command = cluster[3].command()
         cluster[3].command = lambda: [command[0], *released, *command[1 + len(present) :]]
         cluster.has_settings = False

@@ -8,16 +8,21 @@ from raftkv.cli.client import main
 from raftkv.protocol.versions import STATE_VERSION, TOO_OLD
 from tests.support.certificates import LOCAL, Authority
 from tests.support.etcd_calls import Calls
-from tests.support.long_tests import merge_test, slow_test, slow_variants
+from tests.support.long_tests import merge_test, slow_test
 from tests.support.processes import Cluster, Node, free_addresses, unexpected_in, wait_until
 from tests.support.programs import run_main
-from tests.support.releases import BEFORE_DEADLINES, OLDER_RELEASES, PEER_RELEASES, program_of
+from tests.support.releases import FIRST_RELEASES, LAST_RELEASE, RELEASES, program_of
 from tests.support.rolling import has_caught_up
 
 pytestmark = [slow_test, pytest.mark.builtin_transport]  # the releases have no other
 
 
-@pytest.fixture(scope="module", params=OLDER_RELEASES)
+OLDER = {commit: commit for commit in FIRST_RELEASES} | {
+    name: RELEASES[name] for name in ("0.1.0", "1.0.0", "1.1.0", "1.2.0", "1.9.0")
+}
+
+
+@pytest.fixture(scope="module", params=OLDER)
 def older_release(request):
     return request.param
 
@@ -25,7 +30,7 @@ def older_release(request):
 @pytest.fixture(scope="module")
 def older(older_release, tmp_path_factory):
     """The command of a release whose nodes are too old to be peers."""
-    return [str(program_of(older_release, tmp_path_factory.mktemp("released")))]
+    return [str(program_of(OLDER[older_release], tmp_path_factory.mktemp("released")))]
 
 
 class Load:
@@ -58,11 +63,9 @@ class Load:
 
 
 @merge_test
-@slow_variants
-@pytest.mark.parametrize("release", PEER_RELEASES)
-def test_released_cluster_is_upgraded_node_by_node_under_load(release, tmp_path):
+def test_released_cluster_is_upgraded_node_by_node_under_load(tmp_path):
     with Cluster(tmp_path / "cluster", 3, is_forked=True) as cluster:
-        now, cluster.program = cluster.program, [str(program_of(release, tmp_path / "released"))]
+        now, cluster.program = cluster.program, [str(program_of(LAST_RELEASE, tmp_path / "released"))]
         cluster.start()
         with cluster.client(timeout=30.0) as client:
             client.set("before", "kept", ttl=3600)
@@ -115,7 +118,7 @@ def test_older_cluster_is_upgraded_with_all_members_stopped_and_serves_with_a_ma
         cluster[1].stop()
         cluster.program = older
         cluster[1].start(wait=False)
-        if older_release in OLDER_RELEASES[:2]:
+        if older_release in FIRST_RELEASES:
             finished = cluster[1].wait()
             [line] = finished.stderr.strip().splitlines()
             assert (finished.status, "written by another version" in line) == (1, True)
@@ -161,7 +164,7 @@ def test_rolling_upgrade_from_a_refused_release_keeps_all_writes_and_can_be_fini
     cluster = unstarted_cluster
     doctor = [*cluster.addresses, *([f"--cacert={cluster.ca}"] if cluster.ca else []), "-c", "DOCTOR"]
     with cluster.client(timeout=60) as client:
-        now, cluster.program = cluster.program, [str(program_of(BEFORE_DEADLINES, tmp_path / "released"))]
+        now, cluster.program = cluster.program, [str(program_of(RELEASES["1.9.0"], tmp_path / "released"))]
         cluster.start()
         assert client.incr("n") == 1
         cluster.wait_caught_up(60)

@@ -15,7 +15,7 @@ from raftkv.doctor.diagnosis import diagnose
 from tests.support.hung_disks import node_with_hanging_disk
 from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import ROOT, run, wait_until
-from tests.support.releases import BEFORE_FITTED_LIMITS, program_of
+from tests.support.releases import RELEASES, program_of
 from tests.support.small_machines import (
     MIB,
     PAGE,
@@ -208,75 +208,10 @@ def test_the_limits_follow_a_majority_and_doctor_names_the_smaller_member(make_c
         assert [node.whole_log.count("uses MAX_STATE_BYTES = ") for node in cluster.nodes] == [1, 1, 1]
 
 
-def test_limits_are_lowered_only_when_all_members_are_upgraded(make_cluster, tmp_path):
-    cluster = make_cluster(size=3, is_forked=False)
-    new, old = cluster.program, [str(program_of(BEFORE_FITTED_LIMITS, tmp_path / "old"))]
-    with SmallMachines(cluster, SMALL_MEMORY):
-        cluster.program = old
-        cluster.start()
-        client = cluster.client(timeout=60)
-        cluster.program = new
-        for node in cluster.nodes[:2]:
-            node.stop()
-            node.start()
-        wait_until(lambda: cluster.leader().id == 1 or not client.transfer_leadership(1), "node 1 leads")
-        assert findings(client, "lowered_limit", production=True) == []
-        assert limit_of(cluster) == 2 * GIB
-        cluster[3].stop()
-        cluster[3].start()
-        wait_until(lambda: limit_of(cluster) < 100 * MIB, "the limit falls")
-        assert "256 MiB of memory" in findings(client, "lowered_limit", production=True)[0].problem
-        # A member of 1.7.0 applies the lowered limits too.
-        cluster.program = old
-        follower = cluster.followers()[0]
-        follower.stop()
-        follower.start()
-        write_pages(client, 1000, keys=10)
-        cluster.wait_caught_up(60)
-        assert follower.status(30).quota_bytes == limit_of(cluster) < 100 * MIB
-
-
-@long_test
-@pytest.mark.builtin_transport
-def test_a_full_cluster_is_downgraded_by_the_manual_and_upgraded_again(make_cluster, tmp_path):
-    cluster = make_cluster(size=3, is_forked=False)
-    new, old = cluster.program, [str(program_of(BEFORE_FITTED_LIMITS, tmp_path / "old"))]
-    # By the formula in sizing.md, these need 2.2 * (96 + 18) MiB + 4 * 16 MiB + 400 MB, which is 696 MiB.
-    limits = ["RAFTKV_MAX_STATE_BYTES=96MiB", "RAFTKV_MAX_HISTORY_BYTES=16MiB", "RAFTKV_MAX_UNSENT_BYTES=16MiB"]
-    load, versions = LargeValues(), (b"%d" % n for n in itertools.count(1))
-    with SmallMachines(cluster, SMALL_MEMORY, SMALL_DISK) as machines:
-        cluster.start()
-        client = cluster.client(timeout=60)
-        stored = load.write(client, itertools.count(), b"0")[0] - 100  # the last ones may have been refused
-        keys = [f"data/{n}" for n in range(stored)]
-        machines.check()
-
-        def rolling_restart(program, memory, disk, variables):
-            cluster.program, cluster.launcher = program, lambda _: [*in_container(memory), "env", *variables]
-            for node in cluster.nodes:
-                node.stop()
-                enlarge_disk(node.data_dir, disk)
-                node.start()
-                version = next(versions)
-                assert load.write(client, range(stored), version) == (stored, None)
-                cluster.wait_caught_up(120)
-            peaks = [memory_of(node, "VmHWM") for node in cluster.nodes]
-            print(f"peak memory {peaks} of {memory} MiB")
-            assert all(0 < peak < memory for peak in peaks)
-            assert [key for key in keys if client.get(key) != PAGE + version] == []
-
-        rolling_restart(old, 768, 2048, limits)
-        assert limit_of(cluster) == 96 * MIB
-        rolling_restart(new, 768, 2048, limits)
-        rolling_restart(new, 256, 1024, limits)
-        rolling_restart(new, 256, 1024, [])
-        wait_until(lambda: limit_of(cluster) < 80 * MIB, "the limit follows the machine again")
-
-
 @long_test
 def test_a_node_that_is_upgraded_with_1_gb_on_2_gib_keeps_accepting_writes(make_cluster, tmp_path):
     cluster = make_cluster(size=1, is_forked=False)
-    new, cluster.program = cluster.program, [str(program_of(BEFORE_FITTED_LIMITS, tmp_path / "old"))]
+    new, cluster.program = cluster.program, [str(program_of(RELEASES["1.7.0"], tmp_path / "old"))]
     cluster.start()
     write_pages(cluster.client(timeout=60), 10_000, keys=10_000)
     cluster.stop()
@@ -378,7 +313,7 @@ def test_a_directory_of_1_7_that_has_filled_its_disk_recovers(make_cluster, tmp_
     cluster = make_cluster(size=1, is_forked=False)
     node, new = cluster[1], cluster.program
     with SmallMachines(cluster, disk={1: 512}) as machines:
-        cluster.program = [str(program_of(BEFORE_FITTED_LIMITS, tmp_path / "old"))]
+        cluster.program = [str(program_of(RELEASES["1.7.0"], tmp_path / "old"))]
         cluster.start()
         client = cluster.client(timeout=3)
         written = 0

@@ -1,4 +1,4 @@
-"""Unary calls end their requests, and a client pings through proxies. Released nodes have seen neither from us."""
+"""Unary calls end their requests, and a client pings through proxies."""
 
 from queue import SimpleQueue
 
@@ -10,11 +10,11 @@ from raftkv.rpc import StatusCode
 from raftkv.wire import raft_pb2 as wire
 from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster
-from tests.support.releases import BEFORE_APPLY, BEFORE_WINDOWS, PEER_RELEASES, program_of
+from tests.support.releases import LAST_RELEASE, program_of
 
 
 @slow_test
-@pytest.mark.parametrize("release", [None, *PEER_RELEASES])
+@pytest.mark.parametrize("release", [None, LAST_RELEASE])
 def test_node_responds_to_ended_requests_and_to_a_ping(release, tmp_path):
     def call(method, request=b""):
         ends = SimpleQueue()
@@ -38,7 +38,4 @@ def test_node_responds_to_ended_requests_and_to_a_ping(release, tmp_path):
         assert call("Identify")
         assert [result.status for result in on_stream("LeaseLeases").results] == [0]
         reply = on_stream(PING)
-        lacks_pings = release in PEER_RELEASES[PEER_RELEASES.index(BEFORE_APPLY) :]
-        assert (reply.id, reply.code, bool(reply.details)) == (7, 0, lacks_pings)
-        lacks_status = release in PEER_RELEASES[PEER_RELEASES.index(BEFORE_WINDOWS) :]
-        assert reply.status.role == ("" if lacks_status else "leader")
+        assert (reply.id, reply.code, reply.details, reply.status.role) == (7, 0, "", "leader")

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support import releases
 from tests.support.processes import run
-from tests.support.releases import COMMITS, ROOT, has_commit, program_of
+from tests.support.releases import COMMITS, RELEASES, ROOT, has_commit, program_of
 
 
 def test_download_without_history_fails_the_check_in_one_line(tmp_path):
@@ -29,8 +29,8 @@ def test_commands_tag_each_release_that_was_made_without_a_tag():
     if not all(map(has_commit, COMMITS)):
         pytest.skip("this checkout lacks the releases' commits")
     tags = dict(re.findall(r"(?m)^git tag v(\S+) (\w+)$", (ROOT / "CONTRIBUTING.md").read_text()))
-    versions = re.findall(r"(?m)^## (\d\S+)$", (ROOT / "CHANGELOG.md").read_text())
-    assert [*reversed(tags)] == versions[versions.index("1.9.0") :]
+    versions = re.findall(r"(?m)^(?:##|\|) (\d+\.\d+\.\d+)", (ROOT / "CHANGELOG.md").read_text())
+    assert [*reversed(tags)] == versions[versions.index("1.10.0") :]
+    assert tags == RELEASES
     for version, commit in tags.items():
-        assert commit in COMMITS
         assert run(["git", "grep", f'^__version__ = "{version}"', commit, "--", "raftkv"], ROOT, 120).status == 0

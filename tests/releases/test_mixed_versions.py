@@ -1,4 +1,4 @@
-"""Clients and nodes of the last releases work with those of this version, whichever leads."""
+"""Clients and nodes of the last release work with those of this version, whichever leads."""
 
 import os
 import sys
@@ -10,14 +10,9 @@ import pytest
 from raftkv import Client
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.etcd_calls import Calls, Watching
-from tests.support.long_tests import slow_test, slow_variants
+from tests.support.long_tests import slow_variants
 from tests.support.processes import ROOT, Cluster, run, unexpected_in, wait_until
-from tests.support.releases import (
-    LAST_RELEASE,
-    OLDER_RELEASES,
-    PEER_RELEASES,
-    program_of,
-)
+from tests.support.releases import LAST_RELEASE, RELEASES, program_of
 from tests.support.settings import STEADY
 
 pytestmark = pytest.mark.builtin_transport  # the release has no other
@@ -25,18 +20,12 @@ pytestmark = pytest.mark.builtin_transport  # the release has no other
 SETTINGS = {**STEADY, "BCRYPT_COST": 4, "SEGMENT_BYTES": 8192, "SNAPSHOT_LOG_BYTES": 20_000, "KEPT_LOG_BYTES": 1}
 OLD, NEW = 1, 2
 """The ids of a node of each version. Node 3 is new, too."""
-RELEASES = [pytest.param(each, marks=() if each == LAST_RELEASE else slow_test) for each in PEER_RELEASES]
 LEADERS = pytest.mark.parametrize(("leader", "follower"), [(OLD, NEW), (NEW, OLD)], ids=["old leads", "new leads"])
 
 
-@pytest.fixture(scope="module", params=RELEASES)
-def commit(request):
-    return request.param
-
-
 @pytest.fixture(scope="module")
-def release(commit, tmp_path_factory):
-    return program_of(commit, tmp_path_factory.mktemp("released"))
+def release(tmp_path_factory):
+    return program_of(LAST_RELEASE, tmp_path_factory.mktemp("released"))
 
 
 @pytest.fixture(scope="module")
@@ -44,8 +33,7 @@ def cluster(release, tmp_path_factory):
     with Cluster(tmp_path_factory.mktemp("cluster"), 3, SETTINGS, is_forked=True) as cluster:
         command = cluster[OLD].command()
         cluster[OLD].command = lambda: [command[0], str(release), *command[2:]]
-        cluster.has_settings = False  # a cluster with an old node may record no version
-        cluster.start([cluster[OLD], cluster[NEW]])  # two new nodes would found a cluster that the old one can't join
+        cluster.start([cluster[OLD], cluster[NEW]])  # two new nodes could found a cluster that the old one can't join
         cluster.leader(60)
         cluster.start()
         with cluster.client(60) as client:
@@ -77,17 +65,9 @@ def test_library_works_with_a_leader_of_the_other_version(cluster, client, relea
 
 @slow_variants
 @pytest.mark.parametrize("leader", [NEW])
-@pytest.mark.parametrize("older", OLDER_RELEASES[1:])
+@pytest.mark.parametrize("older", ["1.9.0", "1.2.0", "1.1.0", "0.1.0"])
 def test_library_of_an_older_release_works(cluster, client, leader, older, tmp_path):
-    use_library(program_of(older, tmp_path).parent, cluster, f"library-{older}")
-
-
-@pytest.mark.parametrize("leader", [NEW])
-def test_client_of_the_first_release_works(cluster, client, leader, tmp_path):
-    program = program_of(OLDER_RELEASES[0], tmp_path).with_name("client.py")
-    commands = ["-c", "SET first 1", "-c", "CAS first 1 2", "-c", "GET first"]
-    finished = run([sys.executable, str(program), *cluster.addresses, *commands], tmp_path, 120)
-    assert (finished.stderr, finished.stdout) == ("", "OK\n1\n2\n")
+    use_library(program_of(RELEASES[older], tmp_path).parent, cluster, f"library-{older}")
 
 
 @LEADERS

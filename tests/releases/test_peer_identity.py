@@ -3,11 +3,9 @@
 import subprocess
 import sys
 
-import pytest
-
 from raftkv.wire import raft_pb2 as wire
 from tests.support.long_tests import slow_test
-from tests.support.releases import PEER_RELEASES, program_of
+from tests.support.releases import LAST_RELEASE, program_of
 
 ENCODE_AGAIN = """
 import sys
@@ -17,10 +15,9 @@ print(Identity.FromString(bytes.fromhex(sys.argv[1])).SerializeToString().hex())
 
 
 @slow_test
-@pytest.mark.parametrize("release", PEER_RELEASES)
-def test_released_follower_encodes_the_identity_as_its_leader_does(release, tmp_path):
+def test_released_follower_encodes_the_identity_as_its_leader_does(tmp_path):
     fields = wire.Identity.DESCRIPTOR.fields
     identity = wire.Identity(**{each.name: b"x" if each.type == each.TYPE_BYTES else 1 for each in fields})
-    sent, source = identity.SerializeToString().hex(), program_of(release, tmp_path).parent
+    sent, source = identity.SerializeToString().hex(), program_of(LAST_RELEASE, tmp_path).parent
     encoded = subprocess.check_output([sys.executable, "-c", ENCODE_AGAIN, sent], cwd=source, text=True, timeout=60)
     assert encoded.strip() == sent, "a new field needs the highest number, since unknown fields are encoded last"

@@ -1,4 +1,4 @@
-"""Queues, locks and times to live of 1.0.0 go on: from its data, beside its clients, and through an upgrade."""
+"""Queues, locks and times to live go on: from the data of 1.0.0, and through an upgrade from the last release."""
 
 import sys
 
@@ -10,7 +10,7 @@ from tests.releases.workers import Workers
 from tests.storage.test_released_data import SAMPLES, unpack
 from tests.support.long_tests import merge_test, slow_test
 from tests.support.processes import ROOT, Cluster, run, wait_until
-from tests.support.releases import BEFORE_DEADLINES, BEFORE_SETUP, PEER_RELEASES, program_of
+from tests.support.releases import LAST_RELEASE, program_of
 from tests.support.rolling import has_caught_up
 
 pytestmark = [slow_test, pytest.mark.builtin_transport]  # the release has no other
@@ -37,13 +37,9 @@ def test_stored_jobs_keep_their_order_attempts_and_delays(tmp_path):
             assert queue.take(30).value == "tomorrow"
 
 
-@pytest.mark.parametrize(
-    ("commit", "older_workers"), [*((each, RELEASE) for each in PEER_RELEASES), (BEFORE_SETUP, BEFORE_DEADLINES)]
-)
-def test_workers_of_both_releases_share_everything_during_a_rolling_upgrade(commit, older_workers, tmp_path):
-    released = program_of(commit, tmp_path / "released")
-    older = program_of(older_workers, tmp_path / "older")
-    sources = {"old-1": older.parent, "old-2": released.parent, "new-1": ROOT, "new-2": ROOT}
+def test_workers_of_both_releases_share_everything_during_a_rolling_upgrade(tmp_path):
+    released = program_of(LAST_RELEASE, tmp_path / "released")
+    sources = {"old-1": released.parent, "old-2": released.parent, "new-1": ROOT, "new-2": ROOT}
     with Cluster(tmp_path / "cluster", 3, is_forked=True) as cluster, Workers(cluster, cluster.client(60)) as workers:
         now, cluster.program = cluster.program, [str(released)]
         cluster.start()

@@ -1,4 +1,4 @@
-"""A cluster of an earlier release with TLS, users and a quota is upgraded member by member while it serves."""
+"""A cluster of the last release with TLS, users and a quota is upgraded member by member while it serves."""
 
 import pytest
 
@@ -7,20 +7,19 @@ from raftkv.cli.cluster.folder import read_ca, write_certificate
 from raftkv.protocol.versions import STATE_VERSION
 from raftkv.wire.etcd.rpc_pb2 import HashKVRequest, HashKVResponse
 from tests.releases.workers import PREFIXES, Workers
-from tests.support.long_tests import slow_variants
 from tests.support.processes import ROOT, unexpected_in, wait_until
-from tests.support.releases import BEFORE_APPLY, PEER_RELEASES, program_of
+from tests.support.releases import LAST_RELEASE, program_of
 from tests.support.rolling import has_caught_up, takes_over
 from tests.support.secured_cluster import SecuredCluster
 from tests.support.settings import STEADY
 
-pytestmark = [slow_variants, pytest.mark.builtin_transport]
+pytestmark = pytest.mark.builtin_transport
 
 
 def start_release(cluster, source):
     for node in cluster.nodes:
         settings = node.root / "etc/raftkv/node.env"
-        settings.write_text(settings.read_text().replace('RAFTKV_FOUNDING="init"\n', ""))  # 1.2.0 lacks this setting
+        settings.write_text(settings.read_text().replace('RAFTKV_FOUNDING="init"\n', ""))  # no `init` runs here
         node.source = source
     cluster.start()
     cluster.wait_settled()
@@ -31,7 +30,7 @@ def add_users(cluster, root):
     """Returns the arguments of `Client` for each way to log in as the workers' user."""
     root.users.add("root", "secret")
     root.users.add("shop", "password")
-    root.users.add("nobody", "unused")  # a client of 1.2.0 needs that, even if it logs in with a password
+    root.users.add("nobody", "unused")  # the name in the certificate of the login by password
     root.users.add_role("worker")
     root.users.grant("shop", "worker")
     for prefix in PREFIXES:
@@ -50,9 +49,8 @@ def hash_of(node, revision):
     return node.call("/etcdserverpb.Maintenance/HashKV", HashKVRequest(revision=revision), HashKVResponse, 60).hash
 
 
-@pytest.mark.parametrize("release", PEER_RELEASES)
-def test_secured_cluster_is_upgraded_under_load_and_keeps_its_rights(release, tmp_path):
-    released = program_of(release, tmp_path / "released").parent
+def test_secured_cluster_is_upgraded_under_load_and_keeps_its_rights(tmp_path):
+    released = program_of(LAST_RELEASE, tmp_path / "released").parent
     with SecuredCluster(tmp_path / "cluster", settings={**STEADY, "BCRYPT_COST": 4}) as cluster:
         start_release(cluster, released)
         [version] = {node.status(60).version for node in cluster.nodes}
@@ -89,9 +87,8 @@ def test_secured_cluster_is_upgraded_under_load_and_keeps_its_rights(release, tm
             wait_until(lambda: cluster.leader().status(60).state_version == STATE_VERSION, "the version has risen", 60)
             check_service()
             assert {node.status(60).version for node in cluster.nodes} == {__version__}
-            if release in PEER_RELEASES[: PEER_RELEASES.index(BEFORE_APPLY) + 1]:  # the manual promises a way back
-                roll_out(released)
-                assert {node.status(60).version for node in cluster.nodes} == {version}
+            roll_out(released)
+            assert {node.status(60).version for node in cluster.nodes} == {version}
             workers.stop_and_check()
 
         assert (root.get("private"), 3000 < root.ttl("private") < 3600) == (b"kept", True)

@@ -13,10 +13,7 @@ from tests.releases.definitions import checksum, definitions_of, state_machine_i
 from tests.releases.test_constants import constants_of
 from tests.support.releases import LAST_RELEASE, ROOT, program_of
 
-HARMLESS = {
-    "state/activity.py: Activity.__init__ 0e0377fb": "adds a measured time, which only decides when to save a snapshot",
-    "state/quotas/admission.py: _reserve b7993010": "calls reserve_for_results, which has the same expression",
-}
+HARMLESS = {}
 """The definitions that differ from the last release's, each with one line on why no replica can diverge, such as
 `"state/sorting.py: is_unsorted 1a2b3c4d": "only decides when the keys are sorted"`. The test prints the key. It ends
 with a checksum, so that a reason does not cover later changes. Empty this when `LAST_RELEASE` changes."""

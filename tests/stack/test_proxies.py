@@ -29,7 +29,7 @@ from tests.support.hidden_cluster import hidden_cluster
 from tests.support.hung_disks import hung_disk, node_with_hanging_disk
 from tests.support.long_tests import long_test
 from tests.support.processes import Cluster, free_addresses, run, wait_until
-from tests.support.releases import BEFORE_APPLY, LAST_RELEASE, program_of
+from tests.support.releases import LAST_RELEASE, program_of
 from tests.support.slow_link import slow_link
 
 pytestmark = [long_test, pytest.mark.builtin_transport]
@@ -192,7 +192,7 @@ def test_leader_that_waits_for_its_quorum_is_not_taken_for_hung(tmp_path):
 
 @pytest.mark.parametrize(
     ("transport", "release"),
-    [("builtin", None), ("grpcio", None), ("builtin", LAST_RELEASE), ("builtin", BEFORE_APPLY)],
+    [("builtin", None), ("grpcio", None), ("builtin", LAST_RELEASE)],
 )
 def test_only_a_value_that_is_too_large_for_nginx_fails(tmp_path, transport, release):
     [address] = free_addresses(1)

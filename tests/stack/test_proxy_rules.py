@@ -109,6 +109,7 @@ def behind_proxy():
     leader = KnownMember("proxy:1").relay_to(1)
     leader.may_be_shared = True
     search = Mock(leader=leader, asked_at=net.now, trusted=lambda _: leader)
+    search.follow_status.return_value = leader
     search.last_balanced_route.return_value = None
     [write] = net.submit()
     write.deadline = math.inf

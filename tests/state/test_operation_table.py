@@ -148,7 +148,7 @@ def test_empty_value_is_a_value(code):
 @each_code
 def test_client_sends_the_operation(code):
     files = [*(ROOT / "raftkv/client").rglob("*.py"), ROOT / "raftkv/protocol/requests.py"]
-    sources = (file.read_text() for file in files if file.name not in ("old_nodes.py", "client.py"))
+    sources = (file.read_text() for file in files if file.name != "client.py")
     assert any(sends(code, source) for source in sources), "add a method to client/async_client.py"
 
 

@@ -11,44 +11,27 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
-LAST_RELEASE = "b52fb100ecce"
-BEFORE_CONNECTION_CHECKS = "b52fb100ecce"
-"""1.9.0, whose followers do not check whether they can connect to their leader."""
-BEFORE_STALLS = "a37963288847"
-"""1.8.0, whose followers do not report that they are busy. It lacks the records of schedules, and allows a larger
-store on some small machines."""
-BEFORE_FITTED_LIMITS = "f6446e6b278c"
-"""1.7.0, whose limits do not follow the machine, and which lacks GetMany and the records of failed jobs."""
-BEFORE_HUNG_STATE = "cbb31d4f18e9"
-"""1.6.0, whose leader keeps claiming that role while its disk hangs."""
-BEFORE_WINDOWS = "5747ba972712"
-"""1.5.0, whose nodes do not run on Windows."""
-BEFORE_APPLY = "136a45262885"
-"""1.4.0, which lacks `raftkv apply` and pings, and does not observe its clients."""
-BEFORE_BACKLOGS = "e4a27862ec15"
-"""1.3.0, whose members report no backlog."""
-BEFORE_SETUP = "9ffadf2e1d0d"
-"""1.2.0, which lacks `raftkv setup` and relays."""
-BEFORE_DEADLINES = "bc5b2ae89efc"
-"""1.1.0, which lacks deadlines, quotas and priorities."""
-BEFORE_QUEUES = "41fb915f8c18"
-"""1.0.0, which lacks the operations for times to live, locks and queues."""
-PEER_RELEASES = [
-    LAST_RELEASE,
-    BEFORE_STALLS,
-    BEFORE_FITTED_LIMITS,
-    BEFORE_HUNG_STATE,
-    BEFORE_WINDOWS,
-    BEFORE_APPLY,
-    BEFORE_BACKLOGS,
-    BEFORE_SETUP,
-]
-"""The releases whose nodes work with those of this version."""
+RELEASES = {
+    "0.1.0": "9add7d6282dd",
+    "1.0.0": "41fb915f8c18",
+    "1.1.0": "bc5b2ae89efc",
+    "1.2.0": "9ffadf2e1d0d",
+    "1.3.0": "e4a27862ec15",
+    "1.4.0": "136a45262885",
+    "1.5.0": "5747ba972712",
+    "1.6.0": "cbb31d4f18e9",
+    "1.7.0": "f6446e6b278c",
+    "1.8.0": "a37963288847",
+    "1.9.0": "b52fb100ecce",
+    "1.10.0": "91b210932b04",
+}
+LAST_RELEASE = RELEASES["1.10.0"]
+"""The only release whose nodes and programs must work with this version. Of the others, only the data must."""
+FIRST_RELEASES = ["1323f259ac87", "bc0742b1ed42"]
+"""Two earlier releases that were also called 0.1.0, each with formats of its own."""
 FROZEN_MACHINES = {8: "bc5b2ae89efc", 9: "9ffadf2e1d0d", 10: "69e10ffb7c1d"}
 """For each version of the state machine, the commit since which its operations must not change."""
-OLDER_RELEASES = ["1323f259ac87", "bc0742b1ed42", "9add7d6282dd", BEFORE_QUEUES, BEFORE_DEADLINES]
-"""The releases whose nodes are refused. Their clients and their data still work."""
-COMMITS = [*dict.fromkeys([*OLDER_RELEASES, *PEER_RELEASES, *FROZEN_MACHINES.values()])]
+COMMITS = [*dict.fromkeys([*FIRST_RELEASES, *RELEASES.values(), *FROZEN_MACHINES.values()])]
 """All commits that tests may run."""
 
 

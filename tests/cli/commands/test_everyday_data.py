@@ -4,7 +4,6 @@ import os
 import re
 
 from raftkv.cli.commands import keys
-from raftkv.cli.commands.locks import _scan_for_locks
 
 
 def test_incr_adds_one_or_the_amount(say, values, refusal):
@@ -21,9 +20,7 @@ def test_ttl_shows_the_seconds_that_are_left(values):
 
 def test_locks_counts_no_holder_of_a_semaphore_as_waiting(say, values, client):
     def counts():
-        rows = [(row["name"], row["holders"], row["waiting"]) for row in values("LOCKS")[0]]
-        assert [(row.name.decode(), row.holders, row.waiting) for row in _scan_for_locks(client, b"")] == rows
-        return rows
+        return [(row["name"], row["holders"], row["waiting"]) for row in values("LOCKS")[0]]
 
     with client.semaphore("s", 2), client.semaphore("s", 2):
         assert counts() == [("s/holders", 2, 0)]

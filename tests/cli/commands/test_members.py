@@ -40,7 +40,7 @@ def test_add_with_a_taken_id_says_so_and_clients_find_the_member_at_its_old_addr
 def test_prompt_asks_before_add_moves_a_member(nodes, tmp_path):
     with Terminal([*PROGRAM, *nodes.addresses], {"XDG_STATE_HOME": str(tmp_path)}, str(tmp_path)) as terminal:
         terminal.expect("raftkv>")
-        terminal.type(f"ADD 3={free_addresses(1)[0]}{ENTER}")
+        terminal.type(f"MEMBER ADD 3={free_addresses(1)[0]}{ENTER}")
         terminal.expect("Go on? [y/N]")
         terminal.type(ENTER)
         terminal.expect("nothing was done")

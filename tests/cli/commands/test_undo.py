@@ -26,7 +26,6 @@ from raftkv.testing import RaftCluster
 from tests.support.long_tests import slow_test, slow_variants
 from tests.support.processes import ROOT, Cluster, free_addresses, wait_until
 from tests.support.programs import run_main
-from tests.support.releases import program_of
 from tests.support.terminal import CTRL_C, ENTER, Terminal
 
 PROGRAM = [sys.executable, str(ROOT / "client.py")]
@@ -323,20 +322,3 @@ def test_user_is_logged_and_undoes_only_within_its_rights():
         root.transaction(then=Delete(prefix="app/"))
         wait_until(lambda: "user 'root' has deleted 100 keys" in cluster.logs(), "it is logged")
         assert "user 'ann' begins to delete 100 keys" in cluster.logs()
-
-
-@slow_test
-@pytest.mark.builtin_transport
-def test_node_of_1_2_0_gives_times_to_live_through_a_backup(tmp_path_factory, tmp_path):
-    with Cluster(tmp_path, 1, is_forked=True) as node:
-        node.program = [str(program_of("9ffadf2e1d0d", tmp_path_factory.mktemp("released")))]
-        node.start()
-        with node.client() as client:
-            client.set_quota("other/", 5000)  # so the cluster's version is recorded
-            client.set("app/plain", "1"), client.set("app/timed", "2", ttl=5000)
-            words = "EXPORT", "--revision", revision_in(run_main(main, *node.addresses, "DELPREFIX", "app/"))
-            client.backup(tmp_path / "backup")
-        done = run_main(main, *node.addresses, *words)
-    assert exported(done) == {"app/plain": {"value": "1"}}
-    assert b"repeat this with --backup" in done.errors
-    assert 4400 < exported(without_cluster(*words, "--backup", tmp_path / "backup"))["app/timed"]["ttl"] <= 5000

@@ -177,7 +177,7 @@ def test_add_a_learner_and_promote_it(site):
 
 
 @pytest.mark.parametrize("site", ["raftkv"], indirect=True)
-def test_upgrade_with_all_members_stopped_moves_the_files_and_refuses_learners_until_its_end(site):
+def test_upgrade_with_all_members_stopped_moves_the_files(site):
     old = program_of("9add7d6282dd", site.machine.directory / "release").with_name("raftkv-etcd")
     old.write_text(f"#!{sys.executable}\nfrom raftkv.cli.etcd.main import main\nraise SystemExit(main())\n")
     old.chmod(0o700)
@@ -190,7 +190,6 @@ def test_upgrade_with_all_members_stopped_moves_the_files_and_refuses_learners_u
     for each in a, b:
         each.start([a, b, c], "--strict-reconfig-check=false")
     assert a.get("key") == ["value"]
-    a.refuses("not capable", "member", "add", "d", f"--peer-urls={d.peer}", "--learner")
     c.start([a, b, c])
     assert [each.get("key") for each in (a, b, c)] == [["value"]] * 3
     assert [path.name for path in a.directory.iterdir()] == ["member"]

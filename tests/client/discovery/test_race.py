@@ -17,7 +17,7 @@ from raftkv.rpc.stream import Stream
 from tests.support.hidden_cluster import hidden_cluster
 from tests.support.long_tests import quick_test, slow_test
 from tests.support.processes import Cluster, wait_until
-from tests.support.releases import BEFORE_WINDOWS, LAST_RELEASE, program_of
+from tests.support.releases import LAST_RELEASE, program_of
 
 
 def run_race(delays, expected_s):
@@ -142,7 +142,7 @@ def test_client_with_a_tunnel_to_each_member_moves_to_that_of_the_new_leader(clu
 
 
 @slow_test
-@pytest.mark.parametrize("release", [None, LAST_RELEASE, BEFORE_WINDOWS])
+@pytest.mark.parametrize("release", [None, LAST_RELEASE])
 def test_client_sends_nothing_to_another_cluster_that_its_balancer_leads_to_now(cluster, release, tmp_path):
     proxy, other = cluster.proxy(1, 2, 3), Cluster(tmp_path, 1)
     if release:

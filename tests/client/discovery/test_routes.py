@@ -14,17 +14,14 @@ from raftkv.client.pipeline import supervisor
 from raftkv.doctor.diagnosis import diagnose
 from raftkv.rpc.clock import monotonic
 from raftkv.wire.raft_pb2 import StatusReply, StatusRequest
-from tests.client.timeouts import times_out
 from tests.support.certificates import Authority
 from tests.support.fake_cluster import FakeCluster
 from tests.support.hidden_cluster import hidden_cluster
 from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
-from tests.support.releases import program_of
 from tests.support.stalling_proxy import stalling_proxy
 from tests.support.state_driver import SETTINGS, Driver
 
-BEFORE_RELAYS = "9ffadf2e1d0d"
 ENTRIES = pytest.mark.parametrize("ids", [(1,), (2, 1, 3)], ids=["port-forward", "load balancer"])
 
 
@@ -267,21 +264,3 @@ def test_revocation_ends_a_relayed_connection(tmp_path):
         wait_until(lambda: outcome() == "served", "the relay is open")
         crl.write_bytes(signer.revocation_list(ann["cert"]))
         wait_until(lambda: "the certificate is revoked" in outcome(), "the client is refused")
-
-
-@slow_test
-def test_follower_refuses_beside_a_leader_without_relays(tmp_path):
-    settings, certified = with_tls(tmp_path)
-    programs, ann = {2: [str(program_of(BEFORE_RELAYS, tmp_path / "release"))]}, certified("ann")
-    with hidden_cluster(tmp_path, settings, certified("root"), programs) as hidden, hidden.inside() as inside:
-        add_users(inside)
-        with Client(hidden.published[1], 2, **ann) as client:
-            times_out(lambda: client.set("b", "value"), "follows member 2, which this client can't reach.* after 1.2.0")
-        with Client(hidden.published[1], 60, **ann) as client:
-            assert [row.seen_by for row in client.status()] == [0, 1, 0]
-            report = diagnose(client)
-            assert "a member reports that member 2 leads" in report.text()
-            assert "no_majority" not in [each.name for each in report.findings]
-            hidden.lead(3)
-            client.set("a/key", "value")
-        assert inside.get("b") is None

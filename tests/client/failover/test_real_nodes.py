@@ -11,7 +11,7 @@ from tests.support.background import repeating
 from tests.support.hung_disks import hung_disk, node_with_hanging_disk
 from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster, wait_until
-from tests.support.releases import BEFORE_HUNG_STATE, program_of
+from tests.support.releases import LAST_RELEASE, program_of
 from tests.support.stalling_proxy import stalling_proxy
 
 pytestmark = [slow_test, pytest.mark.builtin_transport]
@@ -28,7 +28,7 @@ def writing(client):
     return repeating(lambda: client.set("neighbour", "busy"), pause=0.01)
 
 
-@pytest.mark.parametrize("release", [BEFORE_HUNG_STATE, None])
+@pytest.mark.parametrize("release", [LAST_RELEASE, None])
 def test_client_leaves_a_leader_with_a_hung_disk_although_another_client_is_served(tmp_path, release):
     with ExitStack() as stack:
         cluster = stack.enter_context(Cluster(tmp_path / "cluster"))

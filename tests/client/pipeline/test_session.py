@@ -10,11 +10,11 @@ import pytest
 
 from raftkv import NotApplied, OutcomeUnknown
 from raftkv.api.native.replies import reply_with_results
-from raftkv.client import old_nodes
 from raftkv.client.pipeline.calls import CALL, CANCELLED, GET, KEYS, PENDING, LoneCall, PendingCall
 from raftkv.client.pipeline.session import MAX_BYTES, MAX_METHODS, MIN_BYTES, ClientSession
 from raftkv.protocol import errors
 from raftkv.protocol.operations import Code, Result, Status, decode_batch
+from raftkv.protocol.versions import TOO_OLD
 from raftkv.raft.types import EntryKind
 from raftkv.rpc import StatusCode
 from raftkv.wire.raft_pb2 import ClientReply, ClientRequest
@@ -425,7 +425,7 @@ def test_leader_that_does_not_know_an_operation_is_refused_with_advice(net):
     net.send()
     net.refuse("INVALID_ARGUMENT", "the code of operation 1 of the batch is unknown")
     assert (type(call.outcome), call.outcome.code) == (NotApplied, "FAILED_PRECONDITION")
-    assert "upgrade the cluster through that release" in str(call.outcome)
+    assert TOO_OLD in str(call.outcome)
 
 
 @pytest.mark.parametrize(("bytes_per_s", "round_trip_s"), [(32_000, 0.1), (125_000, 1.0), (1e9, 2.0)])
@@ -453,6 +453,7 @@ def test_missing_version_is_also_blamed_on_a_member_that_is_down(net):
     """As when a new cluster loses its first leader before that has recorded the version."""
     net.session.etcd_api_enabled = True
     [call] = net.submit(code=Code.SET_IF_ABSENT_WITH_TTL)
+    assert (net.send(), call.outcome) == ([], PENDING), "it waits for a newer status"
+    net.now += 1.5
     assert net.send() == []
     assert "upgrade it, or start it" in str(call.outcome)
-    assert old_nodes.replaces(call, call.outcome)

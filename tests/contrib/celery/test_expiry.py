@@ -14,7 +14,6 @@ from tests.contrib.programs.celery_app import make_app
 from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
 from tests.support.programs import run_main
-from tests.support.releases import program_of
 
 
 @slow_test
@@ -82,27 +81,6 @@ def test_queue_that_an_undo_has_brought_back_does_not_count_as_expired(connectio
     assert jobs(client, prefix, "orders").count() == 1
     queue(connection).declare()
     assert jobs(client, prefix, "orders").count() == 1
-
-
-@slow_test
-def test_release_1_2_0_deletes_a_queue_only_when_its_lease_has_ended(connection, client, prefix, start, tmp_path):
-    released = program_of("9ffadf2e1d0d", tmp_path / "released").parent
-    program = f"""
-import os, kombu, raftkv.contrib.celery
-assert raftkv.__file__.startswith({str(released)!r})
-with kombu.Connection(os.environ["RAFTKV_URL"], transport_options={{"key_prefix": {prefix!r}}}) as connection:
-    exchange = kombu.Exchange("shop", "topic")
-    connection.Producer().publish("order", "new", exchange=exchange, declare=[exchange])
-"""
-
-    def publish():
-        assert start("-c", program, PYTHONPATH=str(released)).process.wait(90) == 0
-        return jobs(client, prefix, "orders").count()
-
-    Queue("orders", Exchange("shop", "topic"), "#", expires=600)(connection).declare()
-    assert publish() == 1
-    let_expire(client, prefix)
-    assert publish() == 0
 
 
 @pytest.mark.parametrize("exchange", ["dead", ""])

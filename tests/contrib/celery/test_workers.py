@@ -19,7 +19,7 @@ from tests.contrib.programs.celery_app import make_app
 from tests.contrib.programs.gates import Gate
 from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster, free_addresses, wait_until
-from tests.support.releases import BEFORE_SETUP, program_of
+from tests.support.releases import LAST_RELEASE, program_of
 from tests.support.rolling import has_caught_up
 
 TTL = 4
@@ -196,14 +196,14 @@ def test_worker_outlives_tasks_whose_state_the_store_refuses(app, worker, client
 @slow_test
 @pytest.mark.builtin_transport
 def test_workers_of_both_releases_share_all_work_during_a_rolling_upgrade(worker, prefix, tmp_path):
-    released = program_of("bc5b2ae89efc", tmp_path / "released")
+    released = program_of(LAST_RELEASE, tmp_path / "released")
     with Cluster(tmp_path / "cluster", 3, is_forked=True) as cluster:
-        now, cluster.program = cluster.program, [str(program_of(BEFORE_SETUP, tmp_path / "nodes"))]
+        now, cluster.program = cluster.program, [str(released)]
         cluster.start()
         url, gate = f"raftkv://{','.join(cluster.addresses)}", Gate(tmp_path / "gate", is_open=True)
-        source = released.parent / "tests/contrib/programs/celery_app.py"
-        source.write_text(source.read_text().replace("TTL = 3", "TTL = 30\nprint(raftkv.__file__)"))
-        old = worker("-Q", "celery,old", name="old", RAFTKV_URL=url, PYTHONPATH=str(released.parent))
+        with (released.parent / "tests/contrib/programs/celery_app.py").open("a") as source:
+            source.write("import raftkv; print(raftkv.__file__)")
+        old = worker("-Q", "celery,old", name="old", RAFTKV_URL=url, TTL="30", PYTHONPATH=str(released.parent))
         new = worker("-Q", "celery,new", name="new", RAFTKV_URL=url, TTL="30")
         assert str(released.parent) in old.output()
         cluster.program = now

@@ -18,10 +18,9 @@ from raftkv.api.call_meter import CallMeter
 from raftkv.api.native import stream_meter
 from raftkv.cli.client import main
 from raftkv.cli.commands.clients import clients
-from raftkv.cli.commands.locks import _scan_for_locks, locks
+from raftkv.cli.commands.locks import locks
 from raftkv.cli.commands.queues import queues
 from raftkv.client.failures import Cause, MemberFailure
-from raftkv.client.internal import run_on_store
 from raftkv.doctor import application_checks, client_checks, view
 from raftkv.doctor.applications import longest_locks
 from raftkv.doctor.report import Report
@@ -37,9 +36,6 @@ from tests.support.long_tests import merge_test, slow_test
 from tests.support.nodes import metrics_of
 from tests.support.processes import wait_until
 from tests.support.programs import run_main
-from tests.support.releases import program_of
-
-BEFORE_OBSERVATION = "136a45262885"
 
 
 def me():
@@ -276,7 +272,8 @@ def test_locks_lists_what_an_application_may_read_and_causes_no_denial(members, 
             for lease in first, second:
                 root.put(f"{name}/{lease.id:x}", " 2" * name.endswith("queue"), lease=lease)
         rows = locks(alice)
-        assert [row[:4] for row in rows] == [row[:4] for row in _scan_for_locks(root, b"a/")]
+        assert [row.name for row in rows] == [b"a/m", b"a/m-1", b"a/s/holders", b"a/s/queue", b"a/z"]
+        assert [row[:4] for row in rows] == [row[:4] for row in locks(root, b"a/")]
         assert [row.held is None for row in rows] == [False, False, False, True, False]
         assert [row.name for row in locks(alice, b"a/m/")] == [b"a/m"]
         assert traffic.denied == denied
@@ -374,21 +371,6 @@ def test_clients_are_known_through_a_relay_and_after_a_fork(tmp_path, transport)
             pids = {int(client.get(key)) for key in ("parent", "child")}
     assert {row.pid for row in found.clients if row.program == "python"} >= pids
     assert any("member 3" in line for line in found.missing)
-
-
-@slow_test
-def test_commands_work_with_a_leader_that_observes_nothing(tmp_path):
-    programs = {2: [program_of(BEFORE_OBSERVATION, tmp_path / "old")]}
-    with hidden_cluster(tmp_path, programs=programs) as hidden, hidden.inside() as client:
-        hidden.lead(2)
-        client.queue("jobs").put(1)
-        with client.lock("lock", ttl=600), client.lease(600) as lease:
-            assert [(row.name, row.held) for row in locks(client)] == [(b"lock", None)]
-            assert run_on_store(client, lambda store: store.renew_leases([lease.id], [lease.id])) == [600]
-        assert [(row.waiting, row.holds) for row in queues(client, b"jobs")] == [(1, [])]
-        [missing] = clients(client).missing
-        assert missing.startswith("member 2 ")
-        assert missing.endswith("upgrade it")
 
 
 @merge_test

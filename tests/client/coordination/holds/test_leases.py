@@ -96,7 +96,6 @@ class FakeStore:
             search=SimpleNamespace(distance_s=0.0), worker=SimpleNamespace(refusal=lambda: None)
         )
         self.outage = SimpleNamespace(is_transient=lambda _: True)
-        self.max_renewals = 500
         self.requests = []
         self.tasks = []
 

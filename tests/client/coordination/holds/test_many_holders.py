@@ -10,7 +10,6 @@ from raftkv.protocol.requests import NOT_RENEWED
 from raftkv.testing import RaftCluster
 from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster, wait_until
-from tests.support.releases import BEFORE_DEADLINES, program_of
 
 
 async def until_there_are(client, prefix, count):
@@ -76,12 +75,8 @@ def test_refused_renewal_is_repeated_before_the_next_regular_one(addresses, monk
 
 
 @slow_test
-@pytest.mark.builtin_transport
-@pytest.mark.parametrize("is_released", [False, True])
-def test_many_jobs_outlive_their_ttl(tmp_path, is_released):
+def test_many_jobs_outlive_their_ttl(tmp_path):
     with Cluster(tmp_path / "cluster", 1, is_forked=True) as cluster:
-        if is_released:
-            cluster.program = [str(program_of(BEFORE_DEADLINES, tmp_path / "released"))]
         cluster.start()
         with cluster.client(30) as client:
             queue = client.queue("many", ttl=4)
@@ -91,4 +86,4 @@ def test_many_jobs_outlive_their_ttl(tmp_path, is_released):
             wait_until(lambda: not client.exists("timer"), "the ttl has passed", 30)
             for job in jobs:
                 job.ack()
-            assert (queue.count(), client._store.max_renewals) == (0, 1 if is_released else 500)
+            assert queue.count() == 0

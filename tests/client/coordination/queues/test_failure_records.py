@@ -9,13 +9,10 @@ from uuid import uuid4
 
 import pytest
 
-from raftkv import AsyncClient, NotApplied, QueueStats
+from raftkv import AsyncClient, NotApplied
 from raftkv.client.coordination.queues import work_loop
 from raftkv.client.coordination.queues.cancellation import discard_jobs
 from raftkv.client.internal import run_on_store
-from tests.support.long_tests import slow_test
-from tests.support.processes import Cluster
-from tests.support.releases import BEFORE_FITTED_LIMITS, program_of
 
 
 @pytest.fixture
@@ -170,17 +167,3 @@ def test_job_is_set_aside_although_its_record_is_refused(client, name, queue):
     assert ([*queue.failed], queue.failure("7")) == (["7"], None)
     with pytest.raises(NotApplied, match="quota"):
         client.set(f"{name}/other", "x" * 1000)
-
-
-@slow_test
-def test_release_without_records_counts_a_record_neither_as_a_job_nor_as_a_hold(tmp_path, name):
-    with Cluster(tmp_path / "cluster", 1) as cluster:
-        cluster.program = [str(program_of(BEFORE_FITTED_LIMITS, tmp_path / "released"))]
-        cluster.start()
-        with cluster.client(60) as client:
-            queue = client.queue(name, max_attempts=1)
-            fail(queue, ValueError())
-            assert queue.failure("7").exception == "ValueError"
-            assert (queue.stats(), queue.count(), queue.take(0)) == (QueueStats(failed=1), 0, None)
-            client.delete(f"{name}/.failed/7")
-            assert client.queues() == {}

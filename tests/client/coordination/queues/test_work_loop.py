@@ -11,7 +11,7 @@ import pytest
 from raftkv import AsyncClient, Client, NotApplied, WrongType
 from raftkv.client.coordination.queues import work_loop
 from raftkv.client.coordination.queues.jobs import AsyncJob
-from raftkv.client.old_nodes import StoreOfAnyRelease
+from raftkv.client.store import RemoteStore
 from raftkv.protocol.operations import Code
 from tests.support.application import application
 from tests.support.long_tests import slow_test
@@ -91,14 +91,14 @@ def intercept(monkeypatch, no_exchanges):
     """Calls a function once, when a client is about to wait for an operation with one of these codes."""
 
     def intercept(function, *codes):
-        original, pending = StoreOfAnyRelease.finish, [function]
+        original, pending = RemoteStore.finish, [function]
 
         def finish(store, call):
             if call.code in codes and pending:
                 pending.pop()()
             return original(store, call)
 
-        monkeypatch.setattr(StoreOfAnyRelease, "finish", finish)
+        monkeypatch.setattr(RemoteStore, "finish", finish)
 
     return intercept
 

@@ -27,9 +27,8 @@ from raftkv.protocol.schedule_records import MISSED, Run, ScheduleRecord, decode
 from raftkv.testing import RaftCluster
 from tests.api.access.members import members_with_users
 from tests.support.long_tests import merge_test, slow_test
-from tests.support.processes import ROOT, Cluster, run, wait_until
+from tests.support.processes import ROOT, run, wait_until
 from tests.support.programs import run_main
-from tests.support.releases import BEFORE_STALLS, LAST_RELEASE, program_of
 
 ME = f"{socket.gethostname()}, process {os.getpid()}"
 YEARLY = "0 0 1 1 *"
@@ -321,28 +320,6 @@ def test_doctor_reports_a_run_once_it_is_too_long_and_still_passes(client, name,
             ended.set()
 
 
-@slow_test
-def test_node_and_process_of_1_9_ignore_the_duration_of_the_last_success(tmp_path):
-    with Cluster(tmp_path / "cluster", 1) as cluster:
-        cluster.program = [str(node := program_of(LAST_RELEASE, tmp_path / "release"))]
-        cluster.start()
-        cluster.leader()
-        with Client(cluster.addresses) as client:
-            run_in_turn(client, "report", int, fail)
-            assert "success_duration" in json.loads(client.get("report/.schedule"))
-            failure = status(client, "report").last_run
-            assert failure.exception == "json.decoder.JSONDecodeError"
-            program = (
-                "import threading; from raftkv import Client\n"
-                f"client, stop = Client({cluster.addresses}), threading.Event()\n"
-                f"threading.Thread(target=lambda: client.cron('report', {YEARLY!r}, print, stop=stop)).start()\n"
-                "while client.schedules()[0].kind != 'cron': pass\n"
-                "stop.set()"
-            )
-            assert run([sys.executable, "-c", program], node.parent, 60).status == 0
-            assert (status(client, "report").kind, status(client, "report").last_run) == ("cron", failure)
-
-
 def fill(client, name):
     client.set_quota(f"{name}/", 4096)
     with suppress(NotApplied):
@@ -413,33 +390,3 @@ def test_user_sees_only_its_own_schedules_and_the_metrics_name_none():
             text = response.read().decode()
         assert 'raftkv_schedule_last_run_failed{schedule="(others)"} 0' in text
         assert "hidden" not in text
-
-
-@slow_test
-def test_leader_of_1_8_keeps_the_record_but_cannot_list_it(tmp_path):
-    with Cluster(tmp_path / "cluster", 1) as cluster:
-        cluster.program = [str(program_of(BEFORE_STALLS, tmp_path / "release"))]
-        cluster.start()
-        cluster.leader()
-        with Client(cluster.addresses) as client:
-            run_once(client, "report", fail)
-            assert json.loads(client.get("report/.schedule"))["last_run"]["outcome"] == "failed"
-            assert (locks(client), client.queues()) == ([], {})
-            with pytest.raises(NotApplied, match="upgrade the nodes"):
-                client.schedules()
-
-
-@slow_test
-def test_process_of_1_8_takes_turns_and_makes_the_state_unknown(addresses, client, name, tmp_path):
-    run_once(client, name, fail, interval=1)
-    program = (
-        "import threading; from raftkv import Client; stop = threading.Event(); "
-        f"Client({addresses}).every({name!r}, 3600, stop.set, stop=stop)"
-    )
-    assert run([sys.executable, "-c", program], program_of(BEFORE_STALLS, tmp_path).parent, 60).status == 0
-    assert (status(client, name).state, status(client, name).last_run) == ("unknown", None)
-    with running(client.every, name, 3600, print):
-        wait_until(lambda: status(client, name).state == "waiting", "the successor's record", 30)
-    found = status(client, name)
-    assert found.last_run is None
-    assert found.next_due > datetime.now(timezone.utc) + timedelta(minutes=50)
