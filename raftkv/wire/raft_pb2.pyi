@@ -58,7 +58,7 @@ class LogEntry(_message.Message):
     def __init__(self, term: _Optional[int] = ..., operation: _Optional[str] = ..., payload: _Optional[bytes] = ..., time_ms: _Optional[int] = ...) -> None: ...
 
 class AppendEntriesRequest(_message.Message):
-    __slots__ = ("term", "leader_id", "prev_log_index", "prev_log_term", "entries", "leader_commit", "lease_duration", "round", "identity", "rank", "stall")
+    __slots__ = ("term", "leader_id", "prev_log_index", "prev_log_term", "entries", "leader_commit", "lease_duration", "round", "identity", "rank", "stall", "durability")
     TERM_FIELD_NUMBER: _ClassVar[int]
     LEADER_ID_FIELD_NUMBER: _ClassVar[int]
     PREV_LOG_INDEX_FIELD_NUMBER: _ClassVar[int]
@@ -70,6 +70,7 @@ class AppendEntriesRequest(_message.Message):
     IDENTITY_FIELD_NUMBER: _ClassVar[int]
     RANK_FIELD_NUMBER: _ClassVar[int]
     STALL_FIELD_NUMBER: _ClassVar[int]
+    DURABILITY_FIELD_NUMBER: _ClassVar[int]
     term: int
     leader_id: int
     prev_log_index: int
@@ -81,10 +82,11 @@ class AppendEntriesRequest(_message.Message):
     identity: Identity
     rank: int
     stall: int
-    def __init__(self, term: _Optional[int] = ..., leader_id: _Optional[int] = ..., prev_log_index: _Optional[int] = ..., prev_log_term: _Optional[int] = ..., entries: _Optional[_Iterable[_Union[LogEntry, _Mapping]]] = ..., leader_commit: _Optional[int] = ..., lease_duration: _Optional[int] = ..., round: _Optional[int] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ..., rank: _Optional[int] = ..., stall: _Optional[int] = ...) -> None: ...
+    durability: int
+    def __init__(self, term: _Optional[int] = ..., leader_id: _Optional[int] = ..., prev_log_index: _Optional[int] = ..., prev_log_term: _Optional[int] = ..., entries: _Optional[_Iterable[_Union[LogEntry, _Mapping]]] = ..., leader_commit: _Optional[int] = ..., lease_duration: _Optional[int] = ..., round: _Optional[int] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ..., rank: _Optional[int] = ..., stall: _Optional[int] = ..., durability: _Optional[int] = ...) -> None: ...
 
 class AppendEntriesReply(_message.Message):
-    __slots__ = ("term", "success", "conflicting_term", "conflicting_index", "match_index", "rejected_index", "round", "incarnation", "joined", "wants_commits", "state_version", "own_delay_ms", "wall_clock_ms", "priority", "has_resigned", "backlog_ms", "sync_us", "budget", "earlier_stalls", "is_busy", "cannot_connect", "reached")
+    __slots__ = ("term", "success", "conflicting_term", "conflicting_index", "match_index", "rejected_index", "round", "incarnation", "joined", "wants_commits", "state_version", "own_delay_ms", "wall_clock_ms", "priority", "has_resigned", "backlog_ms", "sync_us", "budget", "earlier_stalls", "is_busy", "cannot_connect", "reached", "has_lost_directory")
     TERM_FIELD_NUMBER: _ClassVar[int]
     SUCCESS_FIELD_NUMBER: _ClassVar[int]
     CONFLICTING_TERM_FIELD_NUMBER: _ClassVar[int]
@@ -107,6 +109,7 @@ class AppendEntriesReply(_message.Message):
     IS_BUSY_FIELD_NUMBER: _ClassVar[int]
     CANNOT_CONNECT_FIELD_NUMBER: _ClassVar[int]
     REACHED_FIELD_NUMBER: _ClassVar[int]
+    HAS_LOST_DIRECTORY_FIELD_NUMBER: _ClassVar[int]
     term: int
     success: bool
     conflicting_term: int
@@ -129,7 +132,8 @@ class AppendEntriesReply(_message.Message):
     is_busy: bool
     cannot_connect: bool
     reached: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, term: _Optional[int] = ..., success: bool = ..., conflicting_term: _Optional[int] = ..., conflicting_index: _Optional[int] = ..., match_index: _Optional[int] = ..., rejected_index: _Optional[int] = ..., round: _Optional[int] = ..., incarnation: _Optional[bytes] = ..., joined: _Optional[int] = ..., wants_commits: bool = ..., state_version: _Optional[int] = ..., own_delay_ms: _Optional[int] = ..., wall_clock_ms: _Optional[int] = ..., priority: _Optional[int] = ..., has_resigned: bool = ..., backlog_ms: _Optional[int] = ..., sync_us: _Optional[int] = ..., budget: _Optional[bytes] = ..., earlier_stalls: _Optional[int] = ..., is_busy: bool = ..., cannot_connect: bool = ..., reached: _Optional[_Iterable[int]] = ...) -> None: ...
+    has_lost_directory: bool
+    def __init__(self, term: _Optional[int] = ..., success: bool = ..., conflicting_term: _Optional[int] = ..., conflicting_index: _Optional[int] = ..., match_index: _Optional[int] = ..., rejected_index: _Optional[int] = ..., round: _Optional[int] = ..., incarnation: _Optional[bytes] = ..., joined: _Optional[int] = ..., wants_commits: bool = ..., state_version: _Optional[int] = ..., own_delay_ms: _Optional[int] = ..., wall_clock_ms: _Optional[int] = ..., priority: _Optional[int] = ..., has_resigned: bool = ..., backlog_ms: _Optional[int] = ..., sync_us: _Optional[int] = ..., budget: _Optional[bytes] = ..., earlier_stalls: _Optional[int] = ..., is_busy: bool = ..., cannot_connect: bool = ..., reached: _Optional[_Iterable[int]] = ..., has_lost_directory: bool = ...) -> None: ...
 
 class Budget(_message.Message):
     __slots__ = ("is_pending", "memory", "disk", "recent_disk", "snapshot", "overhead")
