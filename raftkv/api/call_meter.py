@@ -15,8 +15,10 @@ from raftkv.rpc.call import AnyCall, at_end
 from raftkv.rpc.errors import RpcError
 from raftkv.server.access.callers import Caller
 from raftkv.server.access.permissions import Permission
+from raftkv.server.failures import OPEN_MEMBERS
 from raftkv.server.observation import subjects
 from raftkv.server.observation.clients import Origin
+from raftkv.server.observation.request_log import REFUSED
 from raftkv.server.observation.subjects import ADMINISTRATIVE, DENIED, FAILED, OK, OUTCOMES, READS
 from raftkv.server.observation.traffic import SAMPLED, Traffic
 
@@ -24,6 +26,8 @@ _HEADER: Final = HEADER.encode()
 _OUTCOMES: Final = {code: OUTCOMES.get(code.value[0], FAILED) for code in StatusCode}
 _NEVER_SLOW: Final = ADMINISTRATIVE | {"lock", "campaign", "authenticate"}
 """The kinds that are never logged as slow, since they wait for other clients or members, or hash a password."""
+_LOGGED_IN_FULL: Final = (OPEN_MEMBERS,)
+"""The refusals whose text is logged. It names no key, and says what the operator has to change."""
 
 
 def origin_of(call: AnyCall, user: str) -> Origin:
@@ -92,6 +96,8 @@ class CallMeter:
             outcome = FAILED
         if outcome != OK:
             traffic.note_failure(client, kind, key, outcome)
+            if self.error and self.error.kind in _LOGGED_IN_FULL:
+                traffic.log.add(REFUSED, client, kind, self.error.details)
         elif random() < SAMPLED:
             traffic.clients.sample(client, [key], 1 / SAMPLED)
         if self.change is not None:

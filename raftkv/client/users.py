@@ -52,17 +52,22 @@ class Users:
     def __init__(self, client: BaseClient) -> None:
         self._client = client
 
-    def enable(self) -> None:
+    def enable(self, *, force: bool = False) -> None:
         """Enable authentication, so that every client has to log in. The user `root` must exist, and gets the role
-        `root`."""
+        `root`.
+
+        Raises NotApplied if a client on another machine could act as a member, because the members have neither TLS
+        nor a port of their own. `force` enables authentication nevertheless.
+        """
+        request = rpc.AuthEnableRequest(strict=not force)
         deadline = self._deadline()
         try:
-            self._change("AuthEnable", rpc.AuthEnableRequest(), deadline)
+            self._change("AuthEnable", request, deadline)
         except NotApplied as refused:
             if refused._kind is not FailureKind.ROOT_ROLE_MISSING:
                 raise
             self._change("UserGrantRole", rpc.AuthUserGrantRoleRequest(user="root", role="root"), deadline)
-            self._change("AuthEnable", rpc.AuthEnableRequest(), deadline)
+            self._change("AuthEnable", request, deadline)
 
     def disable(self) -> None:
         """Disable authentication, so that every client has full access. Users and roles are kept."""
@@ -185,10 +190,14 @@ class AsyncUsers:
     # enable, disable, is_enabled, add, remove, set_password, grant, revoke, all, add_role, remove_role, allow,
     # forbid, roles
 
-    async def enable(self) -> None:
+    async def enable(self, *, force: bool = False) -> None:
         """Enable authentication, so that every client has to log in. The user `root` must exist, and gets the role
-        `root`."""
-        await in_thread(self._twin.enable)
+        `root`.
+
+        Raises NotApplied if a client on another machine could act as a member, because the members have neither TLS
+        nor a port of their own. `force` enables authentication nevertheless.
+        """
+        await in_thread(self._twin.enable, force=force)
 
     async def disable(self) -> None:
         """Disable authentication, so that every client has full access. Users and roles are kept."""

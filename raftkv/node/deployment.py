@@ -7,14 +7,17 @@ from raftkv.config.fields import is_derived
 from raftkv.config.memory import EXCESS_ADVICE, describe_excess
 from raftkv.config.node_config import FIELDS
 from raftkv.node.fitting.memory import measure_memory, ulimit_warning
+from raftkv.rpc.sockets.ports import SHARED, Port
 from raftkv.wire import raft_pb2 as wire
 
 
-def describe_deployment(config: NodeConfig, joins: bool, address: str, backup_time: float) -> wire.Deployment:
+def describe_deployment(
+    config: NodeConfig, joins: bool, address: str, open_ports: set[Port], backup_time: float
+) -> wire.Deployment:
     memory = measure_memory()
     return wire.Deployment(
         may_found=config.founding != "init" and not joins,
-        has_member_port=bool(config.client_listen),
+        has_member_port=bool(config.client_listen) and SHARED not in open_ports,
         requires_certificates=bool(config.tls_ca) and config.client_certs == "required",
         member_address=address,
         memory_bytes=memory.limit,

@@ -121,7 +121,8 @@ class Monitor:
         found.missing_packages = describe_fallbacks(*OF_NODE).encode(errors="replace").decode()
         found.ignored_force = mode.ignored_force
         address = self.peers.membership.addresses.get(self.replica.raft.id, "")
-        found.deployment.CopyFrom(describe_deployment(self.config, mode.joins, address, self._backup_time))
+        open_ports = self.listener.open_ports
+        found.deployment.CopyFrom(describe_deployment(self.config, mode.joins, address, open_ports, self._backup_time))
         found.deployment.correct_port = correct_port(self.config, self._first_address, address)
         return found
 

@@ -7,7 +7,7 @@ from typing import Final
 
 from raftkv.protocol.founding import AWAITS_INIT, AWAITS_USERS
 from raftkv.rpc import StatusCode
-from raftkv.rpc.errors import RpcError
+from raftkv.rpc.errors import RpcError, no_effect
 
 
 def go_name(code: StatusCode) -> str:
@@ -105,6 +105,12 @@ CERTIFICATE_ONLY: Final = RpcError(
     StatusCode.FAILED_PRECONDITION,
     "this user was added without a password, and can log in only with a certificate: "
     "for a login with a password, add another user with the same roles",
+)
+OPEN_MEMBERS: Final = no_effect(
+    StatusCode.FAILED_PRECONDITION,
+    "users would not protect the data, since anyone who reaches the clients' port can act as a member",
+    "first set up TLS between members (PEER_TLS_CA, without PLAIN = on) or a separate port for clients "
+    "(CLIENT_LISTEN), or insist with AUTH ON --force or enable(force=True)",
 )
 PASSWORD_MISSING: Final = RpcError(
     StatusCode.INVALID_ARGUMENT, "the request has no new password: give password or hashedPassword"

@@ -141,7 +141,7 @@ class Server:
         self.undo = Undo(host, self.kv, limits)
         self._passwords = Passwords(limits.bcrypt_cost)
         self._token_exchange = TokenExchange(host, self.tokens)
-        self.users = UserService(self.kv, self.backend, self.tokens, self._passwords)
+        self.users = UserService(host, self.kv, self.backend, self.tokens, self._passwords, run_in_background)
         self.directory = Directory(host, profile)
         self.member_changes = MemberChanges(host, self.backend, timeout, limits.members, self.directory.advertiser_of)
         self.retention = Retention(

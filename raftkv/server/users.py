@@ -14,10 +14,19 @@ from google.protobuf.message import Message
 from raftkv.protocol.requests import AUTH_CHANGES, MESSAGES, request_operation
 from raftkv.protocol.status_login import TOKEN_PREFIX
 from raftkv.server.access.callers import Caller
+from raftkv.server.access.open_members import has_open_member
 from raftkv.server.access.passwords import Passwords, decode_hash
 from raftkv.server.access.tokens import Tokens
 from raftkv.server.backend import Backend
-from raftkv.server.failures import AUTH_NOT_ENABLED, CERTIFICATE_ONLY, NO_PASSWORD, PASSWORD_MISSING, WRONG_PASSWORD
+from raftkv.server.failures import (
+    AUTH_NOT_ENABLED,
+    CERTIFICATE_ONLY,
+    NO_PASSWORD,
+    OPEN_MEMBERS,
+    PASSWORD_MISSING,
+    WRONG_PASSWORD,
+)
+from raftkv.server.host import Host, RunInBackground
 from raftkv.server.kv import KV, HasHeader
 from raftkv.server.methods import Method, Respond
 from raftkv.server.steps import Steps, stepwise
@@ -33,7 +42,17 @@ _KINDS: Final = {MESSAGES[kind][0]: kind for kind in AUTH_CHANGES}
 class UserService:
     """Serves the Auth service. `authenticate`, `change` and `show` are of the type `Method`."""
 
-    def __init__(self, kv: KV, backend: Backend, tokens: Tokens, passwords: Passwords) -> None:
+    def __init__(
+        self,
+        host: Host,
+        kv: KV,
+        backend: Backend,
+        tokens: Tokens,
+        passwords: Passwords,
+        run_in_background: RunInBackground,
+    ) -> None:
+        self._host = host
+        self._run_in_background = run_in_background
         self._kv = kv
         self._backend = backend
         self._tokens = tokens
@@ -83,6 +102,9 @@ class UserService:
             auth: Auth = yield partial(self._backend.read, lambda machine: machine.auth, caller)
             if (user := auth.users.get(request.name)) is not None and not user.password:
                 return CERTIFICATE_ONLY
+        is_strict_enable = isinstance(request, rpc.AuthEnableRequest) and request.strict and caller.is_unchecked
+        if is_strict_enable and (yield from has_open_member(self._host, self._run_in_background)):
+            return OPEN_MEMBERS
         public, secret = yield from self._split_off_secret(request)
         # If authentication is enabled before an unchecked request is applied, the request must fail. So the request
         # gets the lowest auth revision, which the state machine refuses once authentication is enabled. The current
@@ -94,7 +116,7 @@ class UserService:
         """Return the request without its password, and the secret for `request_operation`."""
         match request:
             case rpc.AuthEnableRequest():
-                return request, os.urandom(_TOKEN_KEY_BYTES)
+                return rpc.AuthEnableRequest(), os.urandom(_TOKEN_KEY_BYTES)
             case rpc.AuthUserAddRequest():
                 added = rpc.AuthUserAddRequest(name=request.name, options=request.options)
                 if request.options.no_password:

@@ -75,10 +75,12 @@ def role(client: Client, action: bytes = b"", *given: bytes, prefix: bool = Fals
     return "OK"
 
 
-def authentication(client: Client, action: bytes = b"") -> Value:
+def authentication(client: Client, action: bytes = b"", force: bool = False) -> Value:
     match _name_of(action):
         case "ON":
-            client.users.enable()
+            client.users.enable(force=force)
+        case _ if force:
+            raise UsageError("--force belongs to AUTH ON")
         case "OFF":
             client.users.disable()
         case "STATUS":

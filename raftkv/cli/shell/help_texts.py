@@ -366,6 +366,8 @@ DETAILS: Final[Mapping[str, Details]] = {
     "AUTH": [
         {
             "AUTH ON": "require clients to log in; first add the user root, which then gets the role root",
+            "AUTH ON --force": "do so even if a client could act as a member, because the members have neither TLS "
+            "nor a port of their own",
             "AUTH OFF": "disable authentication, so that all clients have full access",
             "AUTH STATUS": "print 1 if authentication is enabled",
         }
