@@ -1,53 +1,76 @@
-"""Decides which web pages may use the JSON gateway.
+"""Decides which web pages may use this node's HTTP API.
 
-A browser lets every page send requests to all addresses that its machine can reach, such as 127.0.0.1. It names the
-page's origin in the header `Origin`, which other programs do not send.
+A browser lets every page send requests to all addresses that its machine can reach, such as 127.0.0.1. A page of
+another site has two ways to read the responses:
+
+* It names the node's address. The browser then sends the header `Origin`, and needs the node's consent (CORS).
+* It lets its own host name resolve to the node's address (DNS rebinding). The browser then needs no consent, and sends
+  no `Origin` with a GET. Only the header `Host` shows this. With https it fails, since the certificate lacks the name.
 """
 
 from __future__ import annotations
 
-import json
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 
-from raftkv.api.http.session import ANY_SITE, Headers, HttpRequest, Response
+from raftkv.api.http.session import Headers, HttpRequest
 from raftkv.protocol.addresses import canonical, is_numeric
+from raftkv.protocol.key_ranges import quoted
 
 
 class Origins:
-    def __init__(self, allowed: str, addresses: Callable[[], Iterable[str]]) -> None:
-        """`allowed` is the setting CORS. `addresses` returns the addresses of all members."""
-        self._allowed = frozenset(origin.strip(" /").lower() for origin in allowed.split(","))
+    """A refusal is one line that says what to change. It is empty if the request may be served."""
+
+    def __init__(self, allowed: str, hosts: Sequence[str], addresses: Callable[[], Iterable[str]]) -> None:
+        """`allowed` is the setting CORS, and `hosts` are the names in HTTP_HOSTS. `addresses` returns the addresses of
+        all members."""
+        self._allowed = frozenset(origin.strip(" /").lower() for origin in allowed.split(",")) - {""}
+        self._hosts = [*hosts, *(origin.partition("://")[2] for origin in self._allowed if "://" in origin)]
         self._addresses = addresses
 
     def cors_headers(self, request: HttpRequest) -> Headers:
-        """The headers that let the request's page read the response. Only `admit` refuses a page."""
+        """The headers that let the request's page read the response, if it may."""
         if "*" in self._allowed:
-            return ANY_SITE
+            return (("Access-Control-Allow-Origin", "*"),)
         origin = _header(request, b"origin")
-        return (("Access-Control-Allow-Origin", origin), ("Vary", "Origin")) if origin else ()
+        if not origin or self.refusal_of_origin(request):
+            return ()
+        return ("Access-Control-Allow-Origin", origin), ("Vary", "Origin")
 
-    def admit(self, request: HttpRequest, response: Response) -> bool:
-        """Return whether the request may be carried out. If not, it has been refused."""
-        if "*" in self._allowed:
-            return True
-        origin = _header(request, b"origin")
-        host = _header(request, b"host")
-        if not origin or origin.lower() in self._allowed or self._is_own(origin.lower(), host.lower()):
-            return True
-        text = f"the setting CORS does not allow pages of {origin} to use this API"
-        response.respond(403, json.dumps({"error": text, "message": text, "code": 7}).encode(), headers=())
-        return False
-
-    def _is_own(self, origin: str, host: str) -> bool:
-        """Whether the page comes from this node. A website can let its own name resolve to this node's address (DNS
-        rebinding), so only an IP address or the host name of a member is accepted. With https, any name will do: the
-        browser has checked it against the certificate."""
+    def refusal_of_origin(self, request: HttpRequest) -> str:
+        """Refuse a request that says it comes from a page of another site."""
+        origin = _header(request, b"origin").lower()
+        if not origin or "*" in self._allowed or origin in self._allowed:
+            return ""
         scheme, _, place = origin.partition("://")
-        if place != host:
-            return False
+        if place == _header(request, b"host").lower() and (scheme == "https" or self._is_own(place)):
+            return ""
+        return f"the setting CORS does not allow pages of {quoted(origin.encode())}: add that origin to allow them"
+
+    def refusal_of_host(self, request: HttpRequest, has_tls: bool) -> str:
+        """Refuse a request under a host name that may belong to another site."""
+        host = _header(request, b"host")
+        # Browsers send Sec-Fetch-Site only to localhost and with https, and pages cannot set it. So it shows that a
+        # proxy in front of this node has TLS.
+        if has_tls or _header(request, b"sec-fetch-site") or not host or "*" in self._allowed:
+            return ""
+        if self._is_own(host) or names_one_of(request, self._hosts):
+            return ""
+        return (
+            "the host name may belong to another site: use an IP address, a member's host name or https, or add "
+            f"{quoted(f'http://{host}'.encode())} to the setting CORS"
+        )
+
+    def _is_own(self, host: str) -> bool:
+        """Whether no other site can have this host: it is an IP address, localhost or the host name of a member."""
         name = _name(host)
-        return scheme == "https" or is_numeric(f"{name}:0") or name in map(_name, self._addresses())
+        return is_numeric(f"{name}:0") or name in map(_name, self._addresses())
+
+
+def is_from_browser(request: HttpRequest) -> bool:
+    """Whether the request may come from a browser. A page can change the values of these headers in some browsers, but
+    cannot remove Accept-Language. Prometheus sends neither."""
+    return b"accept-language" in dict(request.headers) or _header(request, b"user-agent").startswith("Mozilla/")
 
 
 def names_one_of(request: HttpRequest, hosts: Iterable[str]) -> bool:

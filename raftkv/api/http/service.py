@@ -13,17 +13,19 @@ from raftkv.api.http.disk_reading import DiskReading
 from raftkv.api.http.gateway import PREFIXES, Gateway
 from raftkv.api.http.http2_exchange import Http2Exchange
 from raftkv.api.http.metrics import Metrics
-from raftkv.api.http.origins import Origins, names_one_of
+from raftkv.api.http.origins import Origins, is_from_browser, names_one_of
 from raftkv.api.http.probes import Probes
 from raftkv.api.http.queue_metrics import MAX_LABELS, of_locks, of_queues, read_locks, read_queues
 from raftkv.api.http.schedule_metrics import of_schedules, read_schedules
-from raftkv.api.http.session import ANY_SITE, MAX_BODY_BYTES, Handle, Headers, Http1Connection, HttpRequest, Response
+from raftkv.api.http.session import MAX_BODY_BYTES, Handle, Http1Connection, HttpRequest, Response
 from raftkv.api.ports import ONLY_FOR_MEMBERS
 from raftkv.rpc.call import Call, Receiver
 from raftkv.rpc.connection import ServerConnection
 from raftkv.rpc.methods import Methods
 from raftkv.rpc.sockets.ports import Audience, Port
 from raftkv.rpc.sockets.system import descriptor_limit
+from raftkv.rpc.tls.secure_socket import SecureSocket
+from raftkv.server.observation.request_log import REFUSED
 from raftkv.server.server import Server
 
 
@@ -38,12 +40,13 @@ class HttpApi:
         has_gateway: bool,
         hosts: Sequence[str],
     ) -> None:
-        """`cors`: the origins whose pages may use the JSON gateway. `hosts`: the setting HTTP_HOSTS."""
+        """`cors`: the origins whose pages may use this API. `hosts`: the setting HTTP_HOSTS."""
         self._has_gateway = has_gateway
         self._hosts = () if "*" in hosts else hosts
         self._server = server
         self._gateway = Gateway(methods.find, server.run_in_background)
-        self._origins = Origins(cors, self._own_addresses)
+        self._origins = Origins(cors, self._hosts, self._own_addresses)
+        self._web_pages = more_pages
         self._metrics = metrics
         self._named_queues = DiskReading(partial(self._of_holds, MAX_LABELS))
         self._unnamed_queues = DiskReading(partial(self._of_holds, 0))
@@ -54,16 +57,15 @@ class HttpApi:
         self._max_body_bytes = max(MAX_BODY_BYTES, 2 * server.limits.max_request_bytes)  # base64 and JSON take more
 
     def begin_http1(self, connection: ServerConnection) -> Http1Connection:
-        return Http1Connection(connection, self._handler_at(connection.port), self._max_body_bytes, self._cors_headers)
+        handle = self._handler_at(connection.port, has_tls=isinstance(connection.socket, SecureSocket))
+        return Http1Connection(connection, handle, self._max_body_bytes, self._origins.cors_headers)
 
     def begin_http2(self, call: Call) -> Receiver:
-        return Http2Exchange(call, self._handler_at(call.port), self._max_body_bytes, self._cors_headers)
+        handle = self._handler_at(call.port, has_tls=call.metadata(":scheme") == "https")
+        return Http2Exchange(call, handle, self._max_body_bytes, self._origins.cors_headers)
 
     def _is_call(self, request: HttpRequest) -> bool:
         return self._has_gateway and request.path.startswith(PREFIXES)
-
-    def _cors_headers(self, request: HttpRequest) -> Headers:
-        return self._origins.cors_headers(request) if self._is_call(request) else ANY_SITE
 
     def _own_addresses(self) -> list[str]:
         addresses = self._server.host.membership.addresses
@@ -71,10 +73,28 @@ class HttpApi:
         endpoints = [each for member in addresses for each in directory.endpoints_of(member) if not each.is_unix]
         return [*addresses.values(), *(each.address for each in endpoints)]
 
-    def _handler_at(self, port: Port) -> Handle:
+    def _handler_at(self, port: Port, has_tls: bool) -> Handle:
         if port.is_for_clients:
-            return self._handle_allowed_host if self._hosts and not port.has_tls else self._handle
-        return partial(self._show_page, self._monitoring) if port.audience is Audience.MONITORING else _refuse
+            handle = self._handle_allowed_host if self._hosts and not port.has_tls else self._handle
+        elif port.audience is Audience.MONITORING:
+            handle = partial(self._show_page, self._monitoring)
+        else:
+            return _refuse
+        return partial(self._keep_out_other_sites, handle, has_tls)
+
+    def _keep_out_other_sites(self, handle: Handle, has_tls: bool, request: HttpRequest, response: Response) -> None:
+        """Pass the request to `handle`, unless a page of another site could use it to read or change data."""
+        shows_names = request.path in self._web_pages or (request.path == "/metrics" and is_from_browser(request))
+        if self._is_call(request) and (refusal := self._origins.refusal_of_origin(request)):
+            response.respond(403, json.dumps({"error": refusal, "message": refusal, "code": 7}).encode())
+        elif shows_names and (refusal := self._origins.refusal_of_host(request, has_tls)):
+            response.respond(421, f"{refusal}\n".encode(), "text/plain")
+        else:
+            handle(request, response)
+            return
+        traffic = self._server.traffic
+        client = traffic.clients.find(("", response.session.account.host, b"", b""))
+        traffic.log.add(REFUSED, client, "web page" if shows_names else "JSON gateway", refusal)
 
     def _handle_allowed_host(self, request: HttpRequest, response: Response) -> None:
         if names_one_of(request, self._hosts):
@@ -83,12 +103,9 @@ class HttpApi:
             response.respond(421, b"the host name in the request is not allowed (HTTP_HOSTS)\n", "text/plain")
 
     def _handle(self, request: HttpRequest, response: Response) -> None:
-        is_call = self._is_call(request)
-        if is_call and not self._origins.admit(request, response):
-            return
         if request.method == "OPTIONS":
             response.allow()
-        elif is_call:
+        elif self._is_call(request):
             self._gateway.handle(request, response)
         else:
             self._show_page(self.pages, request, response)

@@ -51,7 +51,6 @@ class HttpCaller:
 
 
 Headers = Sequence[tuple[str, str]]
-ANY_SITE: Final = (("Access-Control-Allow-Origin", "*"),)
 _PREFLIGHT: Final = (
     ("Access-Control-Allow-Methods", "POST, GET, OPTIONS, PUT, DELETE"),
     ("Access-Control-Allow-Headers", "accept, content-type, authorization"),
@@ -130,7 +129,7 @@ class Http1Connection:
         connection: ServerConnection,
         handle: Handle,
         max_body_bytes: int = MAX_BODY_BYTES,
-        cors: Cors = lambda _: ANY_SITE,
+        cors: Cors = lambda _: (),
     ) -> None:
         self.connection = connection
         self._handle = handle

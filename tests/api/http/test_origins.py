@@ -1,4 +1,4 @@
-"""Which web sites may use the JSON gateway."""
+"""Which web sites may use a node's HTTP API."""
 
 import pytest
 
@@ -8,23 +8,12 @@ from raftkv.api.http.session import HttpRequest
 ADDRESSES = ["10.0.0.1:50051", "KV2.example.com:50051"]
 
 
-class Response:
-    """Notes the status of a refusal."""
-
-    status = None
-
-    def respond(self, status, body, headers):
-        self.status = status
-
-
 def admit(origin, host="10.0.0.1:50051", allowed=""):
     """Return whether the request is admitted, and the headers that let the page read the response."""
     fields = {b"origin": origin, b"host": host.encode()}
     request = HttpRequest("POST", "/v3/kv/range", "", b"", [(name, value) for name, value in fields.items() if value])
-    response = Response()
-    origins = Origins(allowed, lambda: ADDRESSES)
-    is_admitted = origins.admit(request, response)
-    assert response.status == (None if is_admitted else 403)
+    origins = Origins(allowed, (), lambda: ADDRESSES)
+    is_admitted = not origins.refusal_of_origin(request)
     return is_admitted, dict(origins.cors_headers(request))
 
 
@@ -62,13 +51,36 @@ def test_page_of_the_node_itself_is_admitted(origin):
     ],
 )
 def test_page_of_another_site_is_refused(origin, host):
-    assert not admit(origin, host)[0]
+    assert admit(origin, host) == (False, {})
     assert not admit(origin, host, "http://a.example, http://b.example")[0]
 
 
 def test_foreign_name_that_resolves_to_the_node_is_refused():
     """DNS rebinding: the browser takes the page and the node for the same site."""
     assert not admit(b"http://foreign.example:50051", "foreign.example:50051")[0]
+
+
+@pytest.mark.parametrize(
+    ("host", "allowed", "hosts", "is_served"),
+    [
+        ("foreign.example:50051", "", (), False),
+        ("foreign.example:50051", "http://kv.example:50051", ["kv.example"], False),
+        ("localhost.foreign.example", "", (), False),
+        ("127.0.0.1.foreign.example", "", (), False),
+        ("192.0.2.7:8080", "", (), True),
+        ("[::1]:50051", "", (), True),
+        ("localhost:50051", "", (), True),
+        ("kv2.example.com:50051", "", (), True),
+        ("kv.example:50051", "http://KV.example:50051/", (), True),
+        ("kv.example:50051", "", ["kv.example"], True),
+        ("foreign.example", "*", (), True),
+    ],
+)
+def test_host_name_must_be_known_unless_tls_has_checked_it(host, allowed, hosts, is_served):
+    origins = Origins(allowed, hosts, lambda: ADDRESSES)
+    request = HttpRequest("GET", "/usage.json", "", b"", [(b"host", host.encode())])
+    assert (origins.refusal_of_host(request, has_tls=False) == "") == is_served
+    assert origins.refusal_of_host(request, has_tls=True) == ""
 
 
 def test_listed_origins_are_admitted():
