@@ -207,11 +207,18 @@ def checked_duration(name: str, time: Seconds) -> float:
     return seconds
 
 
+def checked_storable(name: str, time: Seconds) -> float:
+    """Check a duration that the cluster has to measure."""
+    if as_seconds(name, time) > MAX_TTL_S:
+        raise WrongValue(f"{name} must be at most {MAX_TTL_S} seconds, which is 285 years; {NOT_DONE}")
+    return checked_duration(name, time)
+
+
 def checked_ttl(ttl: Seconds, name: str = "ttl") -> int:
     """Check a time to live, and return it in whole seconds. It is rounded up: a lease may end late, but never early."""
     if type(ttl) is int and 0 < ttl <= MAX_TTL_S:
         return ttl
-    return min(math.ceil(checked_duration(name, ttl)), MAX_TTL_S + 1)  # the cluster refuses MAX_TTL_S + 1
+    return math.ceil(checked_storable(name, ttl))
 
 
 def checked_wait(timeout: Seconds | None) -> float:

@@ -5,7 +5,7 @@ import threading
 
 import pytest
 
-from raftkv import AsyncClient, Entry, NotApplied
+from raftkv import AsyncClient, Entry, NotApplied, Put
 from raftkv.client.errors import WrongType, WrongValue
 from tests.client.real_nodes import leases
 from tests.support.long_tests import slow_test
@@ -88,6 +88,23 @@ def test_invalid_lease_is_refused(client):
 def test_number_that_does_not_fit_in_a_request_is_an_error_of_the_client(client, call):
     with pytest.raises(WrongValue):
         call(client)
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda client, time: client.set("for-ever", "", ttl=time),
+        lambda client, time: client.expire("for-ever", time),
+        lambda client, time: client.transaction(then=Put("for-ever", "", ttl=time)),
+        lambda client, time: client.lease(time),
+        lambda client, time: client.queue("for-ever").put("job", delay=time),
+        lambda client, time: client.run_once("for-ever", pytest.fail, keep=time),
+    ],
+)
+def test_duration_that_means_for_ever_is_refused_before_any_effect(client, call):
+    with pytest.raises(WrongValue, match="must be at most 9000000000 seconds"):
+        call(client, 9_999_999_999)
+    assert client.keys("for-ever") == []
 
 
 def test_update_without_a_function_is_a_type_error(client):

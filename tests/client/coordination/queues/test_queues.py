@@ -501,7 +501,19 @@ def test_delayed_job_that_a_transaction_puts_again_leaves_no_lease(client, name)
     assert client.queue(name).stats().delayed == 1
 
 
-def test_job_whose_release_is_refused_is_free_before_its_lease_would_end(client, name):
+def test_job_stays_held_if_its_delay_is_too_long(client, name):
+    queue = client.queue(name)
+    queue.put("job")
+    job = queue.take()
+    with pytest.raises(WrongValue, match="delay must be at most"):
+        job.release(delay=9_999_999_999)
+    assert queue.take(0) is None
+    job.ack()
+    assert queue.count() == 0
+
+
+def test_job_whose_release_is_refused_is_free_before_its_lease_would_end(client, name, monkeypatch):
+    monkeypatch.setattr("raftkv.client.coordination.queues.jobs.checked_delay", int)
     queue = client.queue(name, ttl=600)
     queue.put("job")
     queue.take().release(delay=1e12)
