@@ -5,13 +5,12 @@ from __future__ import annotations
 from pathlib import Path
 
 from raftkv.cli.arguments import WrongUsage
-from raftkv.protocol.text_file import NotText, has_foreign_bytes, read_lines
+from raftkv.protocol.text_file import NotText, decoded, has_foreign_bytes
 
 
 def read_text(file: Path) -> str:
     try:
-        with file.open("rb") as stream:
-            text = "\n".join(read_lines(stream))
+        text = decoded(file.read_bytes())
     except OSError as error:
         raise WrongUsage(f"can't read {file}: {error.strerror}") from None
     except NotText as error:

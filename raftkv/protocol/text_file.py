@@ -1,24 +1,18 @@
-"""Reads text in UTF-8, UTF-16 or UTF-32, with any line ends. UTF-32 needs a byte-order mark, and
-so does UTF-16 whose first character is not ASCII.
+"""Reads text in UTF-8, UTF-16 or UTF-32, with any line ends.
 
 A byte that is not UTF-8 becomes a surrogate (PEP 383). The caller decides whether to accept it.
 """
 
 from __future__ import annotations
 
-import codecs
+import json
 import re
 from collections.abc import Callable, Iterator
-from io import BytesIO
-from itertools import chain
-from typing import BinaryIO, Final
+from contextlib import contextmanager
+from io import BufferedReader, BytesIO, RawIOBase, TextIOWrapper
+from typing import BinaryIO, Final, cast
 
-_MARKS: Final = (
-    (codecs.BOM_UTF32_LE, "utf-32"),  # before UTF-16, whose mark is a prefix of this one
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-    (codecs.BOM_UTF32_BE, "utf-32"),
-)
+_BYTE_ORDER_MARK: Final = "\ufeff"
 
 
 class NotText(ValueError):
@@ -31,50 +25,47 @@ def read_lines(source: BinaryIO, can_begin: Callable[[str], bool] = lambda text:
     Old Macs ended lines with a carriage return alone, but a line may also contain a carriage return. So text is split
     at carriage returns only if it has no line feed, and if `can_begin` accepts each piece as the beginning of a line.
     """
-    first = source.readline()
-    encoding = _encoding_of(first)
-    decoder = codecs.getincrementaldecoder(encoding)("surrogateescape" if encoding == "utf-8" else "strict")
-    begun = ""
-    has_line_feed = False
-    try:
-        for data in chain([first], source, [b""]):
-            *lines, begun = (begun + decoder.decode(data, final=not data)).split("\n")
-            for line in lines:
-                has_line_feed = True
-                yield _cleaned(line)
-    except UnicodeDecodeError:
-        raise NotText(f"is damaged, or not text: it begins like text in {encoding.upper()}") from None
-    begun = _cleaned(begun)
-    pieces = begun.split("\r")
-    if has_line_feed or not all(map(can_begin, pieces)):
-        pieces = [begun]
-    if begun:
-        yield from pieces
+    with _as_text(source) as text:
+        for number, line in enumerate(text):
+            pieces = _cleaned(line).split("\r")
+            is_split = number == 0 and not line.endswith("\n") and all(map(can_begin, pieces))
+            yield from pieces if is_split else [_cleaned(line)]
 
 
-def first_line(source: BinaryIO, max_bytes: int) -> str:
-    """The first line, without its end, as far as it is within about `max_bytes`. Raises NotText like `read_lines`."""
-    data = source.readline(max_bytes)
-    if _encoding_of(data) != "utf-8":  # the byte at which `readline` has stopped is only a part of a character
-        data += source.read(4 * max_bytes - len(data))
-    return next(read_lines(BytesIO(data), lambda text: False), "").rstrip("\r")
+def first_line(source: BinaryIO, max_length: int) -> str:
+    """The first line, without its end, and cut after `max_length` characters. Raises NotText like `read_lines`."""
+    with _as_text(source) as text:
+        return _cleaned(text.readline(max_length)).rstrip("\r")
 
 
-def _encoding_of(start: bytes) -> str:
-    """The encoding that the byte-order mark shows. Without a mark, it is UTF-16 if exactly one of the first two bytes
-    is zero, and otherwise UTF-8."""
-    marked = next((encoding for mark, encoding in _MARKS if start.startswith(mark)), None)
-    if marked is None and re.match(rb"[^\0]\0|\0[^\0]", start):
-        return "utf-16-le" if start[0] else "utf-16-be"
-    return marked or "utf-8"
-
-
-def _cleaned(line: str) -> str:
-    """Remove the carriage return of a Windows line end, and a byte-order mark, which may start any line if several
-    files were joined."""
-    return line.removesuffix("\r").removeprefix("\ufeff")
+def decoded(content: bytes) -> str:
+    """The whole text, with a line feed after each line. Raises NotText like `read_lines`."""
+    return "".join(f"{line}\n" for line in read_lines(BytesIO(content)))
 
 
 def has_foreign_bytes(line: str) -> bool:
     """Whether the line has bytes that are not UTF-8: it may be text in a legacy encoding."""
     return re.search("[\udc80-\udcff]", line) is not None
+
+
+@contextmanager
+def _as_text(source: BinaryIO) -> Iterator[TextIOWrapper]:
+    """Decode the source, and leave it open."""
+    # A second buffer around a pipe would wait until it is full.
+    buffer = source if isinstance(source, BufferedReader) else BufferedReader(cast(RawIOBase, source))
+    encoding = json.detect_encoding(buffer.peek(4)[:4])
+    text = TextIOWrapper(buffer, encoding, "surrogateescape" if encoding.startswith("utf-8") else "strict", "\n")
+    try:
+        yield text
+    except UnicodeDecodeError:
+        raise NotText(f"is damaged, or not text: it begins like text in {encoding.upper()}") from None
+    finally:
+        if not source.closed:  # the caller may have closed it before it dropped a generator
+            text.detach()
+            if buffer is not source:
+                buffer.detach()
+
+
+def _cleaned(line: str) -> str:
+    """Remove the line's end, and a byte-order mark, which may start any line if several files were joined."""
+    return line.removesuffix("\n").removesuffix("\r").removeprefix(_BYTE_ORDER_MARK)

@@ -1,6 +1,7 @@
 """Text files in the encodings, and with the line ends, that common editors write."""
 
 import io
+import os
 
 import pytest
 
@@ -42,3 +43,13 @@ def test_damaged_utf16_is_an_error():
 @pytest.mark.parametrize("rest", ["", "\n", "\r\n", "\r", "\r\nsecond line\r\n", "\n" + "long" * 100])
 def test_first_line_is_the_same_in_any_encoding(encoding, rest):
     assert first_line(io.BytesIO(f"p\u010a ß {rest}".encode(encoding)), 64) == "p\u010a ß "
+
+
+def test_line_of_a_pipe_is_read_as_soon_as_it_has_arrived_and_the_pipe_stays_open():
+    reader, writer = os.pipe()
+    with open(reader, "rb") as source, open(writer, "wb", buffering=0) as sink:
+        sink.write(b"first\n")
+        lines = read_lines(source)
+        assert next(lines) == "first"
+        lines.close()
+        assert not source.closed

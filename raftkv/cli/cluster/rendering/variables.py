@@ -10,6 +10,7 @@ from typing import Final
 from raftkv.cli.cluster.folder import Description, Machine, read_file
 from raftkv.cli.program import Failed
 from raftkv.config.sources import mistake_in
+from raftkv.protocol.text_file import NotText, decoded
 
 COMMON: Final = "common.env"
 EMPTY_COMMON: Final = """\
@@ -25,11 +26,12 @@ PEER_LISTS: Final = ("RAFTKV_MEMBERS", "RAFTKV_JOIN")
 _ASSIGNMENT: Final = re.compile(r"(?m)^[ \t]*(?:export +)?(\w+)[ \t]*=[ \t]*(.*?)[ \t]*$", re.ASCII)
 
 
-def decoded(content: bytes) -> str:
-    """Decode a file in UTF-8 or UTF-16, and give it Unix line endings."""
-    if content.startswith((b"\xff\xfe", b"\xfe\xff")):
-        content = content.decode("utf-16", "replace").encode()
-    return content.decode("utf-8-sig", "surrogateescape").replace("\r\n", "\n")
+def text_of(content: bytes, name: object = "a file of settings") -> str:
+    """Decode the content of the file `name`, and give it Unix line endings."""
+    try:
+        return decoded(content)
+    except NotText as error:
+        raise Failed(f"{name} {error}; save it in UTF-8") from None
 
 
 def with_unix_line_ends(content: bytes) -> bytes:
@@ -41,13 +43,13 @@ def with_unix_line_ends(content: bytes) -> bytes:
 
 
 def read_text(path: Path) -> str:
-    """Read a file that the operator may have edited, and return it `decoded`."""
-    return decoded(read_file(path))
+    """Read a file that the operator may have edited, as `text_of` does."""
+    return text_of(read_file(path), path)
 
 
 def effective_lines(content: bytes) -> list[str]:
     """Return the lines of a unit, a manifest or a file of variables, without comments and blank lines."""
-    return [line.rstrip() for line in decoded(content).splitlines() if line.strip()[:1] not in ("", "#", ";")]
+    return [line.rstrip() for line in text_of(content).splitlines() if line.strip()[:1] not in ("", "#", ";")]
 
 
 def assignments(text: str) -> set[tuple[str, str]]:
@@ -89,7 +91,7 @@ def mistaken_settings(
     common = [*mistakes("\n".join(common_lines(directory)))]
     yield from (f"{directory / COMMON}: {each}" for each in common)
     for path in (directory / machine.name / "node.env" for machine in cluster.members):
-        yield from (f"{path}: {each}" for each in mistakes(decoded(read(path))) if each not in common)
+        yield from (f"{path}: {each}" for each in mistakes(text_of(read(path), path)) if each not in common)
 
 
 def missing_settings(directory: Path, cluster: Description, machine: Machine) -> Iterator[str]:

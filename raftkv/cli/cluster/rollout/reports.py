@@ -15,7 +15,7 @@ import yaml
 from raftkv.cli.cluster.editing.history import NODE_SETTINGS, SETTINGS
 from raftkv.cli.cluster.folder import Machine
 from raftkv.cli.cluster.planning.observed import MachineState
-from raftkv.cli.cluster.rendering.variables import PEER_LISTS, decoded, effective_lines
+from raftkv.cli.cluster.rendering.variables import PEER_LISTS, effective_lines, text_of
 from raftkv.cli.cluster.rollout.environments import Target
 from raftkv.protocol.versions import version_key
 
@@ -44,7 +44,7 @@ def settings_in(facts: Facts, kind: str, names: Sequence[str] = SETTINGS) -> Fil
 def node_service(compose: bytes) -> dict[str, Any]:
     """Return the node's service in compose.yaml. It is empty if the file is invalid, which Compose then explains."""
     with suppress(yaml.YAMLError, TypeError, KeyError):
-        return {**yaml.safe_load(decoded(compose))["services"]["node"]}
+        return {**yaml.safe_load(text_of(compose, "compose.yaml"))["services"]["node"]}
     return {}
 
 
