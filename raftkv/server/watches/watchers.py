@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol
 
+from raftkv.server.watches.range_tree import Range, RangeTree
 from raftkv.state.etcd.ranges import NO_END
 from raftkv.state.history import Change, Columns
 from raftkv.state.pauses import let_others_run
@@ -74,19 +75,17 @@ def prefix_of(start: bytes, end: bytes) -> bytes | None:
     return None
 
 
-_Range = tuple[bytes, bytes]
-
-
 class WatcherIndex:
-    """Groups watchers by their range, and finds the groups of a key. Single keys and prefixes are found in dicts. Only
-    other ranges are compared with the key one by one."""
+    """Groups watchers by their range, and finds the groups of a key. Single keys and prefixes are found in dicts, and
+    other ranges in a tree."""
 
     def __init__(self) -> None:
-        self._groups: dict[_Range, dict[KeyWatcher, None]] = {}
-        self._prefixes: dict[bytes, _Range] = {}
+        self._groups: dict[Range, dict[KeyWatcher, None]] = {}
+        self._prefixes: dict[bytes, Range] = {}
         self._lengths: dict[int, int] = {}
         """Length -> number of prefixes with this length."""
-        self._others: dict[_Range, None] = {}
+        self._others = RangeTree()
+        self._other_count = 0
         self.count = 0
 
     def __len__(self) -> int:
@@ -102,7 +101,8 @@ class WatcherIndex:
                 self._prefixes[prefix] = keys
                 self._lengths[len(prefix)] = self._lengths.get(len(prefix), 0) + 1
             elif watcher.end:
-                self._others[keys] = None
+                self._others.add(keys)
+                self._other_count += 1
         self._groups[keys][watcher] = None
 
     def remove(self, watcher: KeyWatcher) -> None:
@@ -112,17 +112,19 @@ class WatcherIndex:
         if self._groups[keys]:
             return
         del self._groups[keys]
-        self._others.pop(keys, None)
         prefix = prefix_of(watcher.start, watcher.end)
         if prefix is not None:
             del self._prefixes[prefix]
             self._lengths[len(prefix)] -= 1
             if not self._lengths[len(prefix)]:
                 del self._lengths[len(prefix)]
+        elif watcher.end:
+            self._others.discard(keys)
+            self._other_count -= 1
 
     def divide(self, pieces: list[Columns]) -> list[tuple[list[KeyWatcher], list[Change]]]:
         """For each watched range that has changed: its watchers and its changes."""
-        divided: dict[_Range, list[Change]] = {}
+        divided: dict[Range, list[Change]] = {}
         for keys, records, previous in pieces:
             if len(keys) >= _MANY_CHANGES:
                 let_others_run()
@@ -146,14 +148,13 @@ class WatcherIndex:
             start <= highest and (lowest <= start or lowest < end or end == NO_END) for start, end in self._groups
         )
 
-    def _ranges_of(self, key: bytes) -> list[_Range]:
+    def _ranges_of(self, key: bytes) -> list[Range]:
         found = [(key, b"")] if (key, b"") in self._groups else []
         for length in self._lengths:
             if length <= len(key) and key[:length] in self._prefixes:
                 found.append(self._prefixes[key[:length]])
-        for start, end in self._others:
-            if start <= key and (key < end or end == NO_END):
-                found.append((start, end))
+        if self._other_count:
+            found += self._others.containing(key)
         return found
 
     def __iter__(self) -> Iterator[KeyWatcher]:
