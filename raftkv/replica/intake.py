@@ -5,12 +5,13 @@ A write passes three queues, in this order:
     gathered    A leader with a slow disk waits for more writers, so that they share a sync (gathering.py).
     throttled   Writes would outrun a save or a comparison that is short of memory or disk space (headroom.py). At a
                 follower, the leader's entries wait here.
-    blocked     A new cluster's founders have yet to get their votes (raft/founders.py), or a leader pauses.
+    blocked     A new cluster's founders have yet to get their votes (raft/founders.py), its history has yet to begin,
+                or a leader pauses.
 
 To the algorithm, a held input has only arrived later. The held inputs keep their order, and their number is bounded by
 the limits on what is in flight. `FollowerWaits` stays behind them, since it may be waiting for one. All other inputs
-overtake them, so heartbeats, votes and reads are never delayed. A follower whose entries are throttled marks its
-replies as busy (`Replica._send_all`).
+overtake them, so heartbeats, votes and reads are never delayed. So do settings while writes wait for the history, since
+settings begin it. A follower whose entries are throttled marks its replies as busy (`Replica._send_all`).
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from raftkv.raft import founders
 from raftkv.raft.core import Raft
 from raftkv.raft.member import Leader
 from raftkv.raft.messages import AppendEntries
-from raftkv.raft.types import payload_bytes
+from raftkv.raft.types import EntryKind, payload_bytes
 from raftkv.replica.gathering import Gathering
 from raftkv.replica.headroom import Headroom
 from raftkv.replica.inputs import FollowerWaits, Input, Write, respond_not_leader
@@ -40,7 +41,10 @@ class Intake:
     sync. Within the round, the replica calls `blocks` and `unblock`. Only the holder of the replica's lock may call the
     methods."""
 
-    def __init__(self, raft: Raft, machine: StateMachine, headroom: Headroom) -> None:
+    def __init__(self, raft: Raft, machine: StateMachine, headroom: Headroom, expects_history: bool = False) -> None:
+        """`expects_history`: the driver of a leader proposes the settings that begin the history. Writes wait for them,
+        since an earlier revision would count as compacted."""
+        self._expects_history = expects_history
         self._raft = raft
         self._machine = machine
         self.gathered: list[Input] = []
@@ -153,10 +157,17 @@ class Intake:
     def blocks(self, item: Write | FollowerWaits) -> bool:
         """Hold the input if it has to wait, and return whether it does. The replica asks as it processes each input,
         since an earlier one of the round may have changed the answer."""
-        if self.blocked or ((self.paused_until or self._awaits_founders()) and isinstance(item, Write)):
+        if not isinstance(item, Write):
+            is_blocked = bool(self.blocked)
+        elif self.paused_until or self._awaits_founders():
+            is_blocked = True
+        elif self._expects_history and self.awaits_history():
+            is_blocked = not _is_settings(item)
+        else:
+            is_blocked = bool(self.blocked)
+        if is_blocked:
             self.blocked.append(item)
-            return True
-        return False
+        return is_blocked
 
     def unblock(self, now: float) -> list[Input]:
         """Return the blocked inputs once they may go on."""
@@ -165,7 +176,15 @@ class Intake:
         if self.paused_until or self._awaits_founders():
             return []
         blocked, self.blocked = self.blocked, []
-        return blocked
+        if not self.awaits_history():
+            return blocked
+        self.blocked = [item for item in blocked if not _is_settings(item)]
+        return [item for item in blocked if _is_settings(item)]
+
+    def awaits_history(self) -> bool:
+        if self._expects_history and self._machine.etcd_api_enabled:
+            self._expects_history = False  # a history never ends
+        return self._expects_history and isinstance(self._raft.role, Leader)
 
     def _may_end_pause(self, now: float) -> bool:
         raft = self._raft
@@ -175,6 +194,10 @@ class Intake:
 
     def _awaits_founders(self) -> bool:
         return not self._machine.revision and founders.are_awaited(self._raft)
+
+
+def _is_settings(item: Input) -> bool:
+    return isinstance(item, Write) and item.proposal.kind is EntryKind.SETTINGS
 
 
 def _follows(item: Input, last: Input) -> bool:

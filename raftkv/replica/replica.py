@@ -132,10 +132,12 @@ class Replica:
         state_replaced: Callable[[], None] = _ignore,
         wall_clocks: WallClocks = dict,
         cpu_time: Callable[[], float] = float,
+        expects_history: bool = False,
     ) -> None:
         """`machine` has loaded the storage's snapshot (`load_snapshot`) and has applied the log up to
         `storage.commit_index` (`LogStorage.replay`). `note` adds a line to the node's log. For `index_reached` and
-        `state_replaced` see the methods of `Comparison`. `cpu_time` returns the calling thread's CPU time."""
+        `state_replaced` see the methods of `Comparison`. `cpu_time` returns the calling thread's CPU time. For
+        `expects_history` see `Intake`."""
         if machine.applied_index != storage.commit_index:
             raise ValueError(f"applied index {machine.applied_index} differs from commit index {storage.commit_index}")
         self.machine = machine
@@ -156,7 +158,7 @@ class Replica:
         self.raft.recover(identity.removed_by, identity.caught_up_at)
         self._is_catching_up = self.raft.caught_up_at == NOT_CAUGHT_UP
         self._snapshots = Snapshots(policy, storage, machine, self.raft, saver, note)
-        self.intake = Intake(self.raft, machine, self._snapshots.headroom)
+        self.intake = Intake(self.raft, machine, self._snapshots.headroom, expects_history)
         self.deadline = self.intake.deadline
         """A function that returns when to call `run_round` next, if there is no input before."""
         self._timekeeper = Timekeeper(self.raft, machine, wall_clocks)
@@ -236,8 +238,10 @@ class Replica:
         else:
             self.raft.tick(now)
         self._timekeeper.keep_time(now)
+        awaited_history = False
         if self.intake.blocked or self.intake.paused_until:
             self.step(self.intake.unblock(now), now)
+            awaited_history = self.intake.awaits_history()
         ready = self.raft.ready()
         is_more = False
         if ready is not None:
@@ -245,7 +249,7 @@ class Replica:
             self._snapshots.after_round(ready.committed, now)
             if ready.committed and (self.machine.leases.deadlines.count or self.machine.quotas.has_work):
                 self._timekeeper.keep_time(self.raft.now)
-            is_more = self.raft.has_ready()
+            is_more = self.raft.has_ready() or (awaited_history and not self.intake.awaits_history())
         if self.raft.is_sync_deferred or self._saved:
             return True
         if self._wants_housekeeping:
