@@ -2,18 +2,26 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable
 from typing import Final
 
 from google.protobuf.message import Message
 
 from raftkv.protocol import errors
+from raftkv.protocol.operations import MAX_NAME_BYTES
+from raftkv.rpc import StatusCode
+from raftkv.rpc.errors import RpcError
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 MAX_OPERATIONS: Final = 128
 """The most comparisons in a transaction, and the most operations in each of its two branches, by default."""
 MAX_REQUEST_BYTES: Final = 3 << 19
 """The largest write, by default: 1.5 MiB, as in etcd."""
+GRPC_MARGIN_BYTES: Final = 1 << 19
+"""In etcd, the gRPC library refuses a request that exceeds the limit by more than this, with an error of its own."""
+MAX_USER_NAME_BYTES: Final = 1024
+"""The longest name of a new user or role."""
 ENCODING_BYTES: Final = 110
 """The most bytes that a log entry with a single operation has besides the operation's key and value. 60 of them are for
 the hash of a password: changes of user accounts are writes, too, and have it in the operation's field `expected`."""
@@ -59,6 +67,24 @@ def check_transaction(request: rpc.TxnRequest, max_operations: int = MAX_OPERATI
     return kinds <= {"request_range"}
 
 
+def check_size(what: str, name: bytes, limit: int) -> None:
+    """Check the size of a name. `what` is the subject of the error."""
+    if len(name) > limit:
+        raise RpcError(StatusCode.INVALID_ARGUMENT, f"{what} has {len(name)} bytes; at most {limit} are allowed")
+
+
+def _check_new_user(request: rpc.AuthUserAddRequest) -> None:
+    check_size("the user's name", request.name.encode(), MAX_USER_NAME_BYTES)
+
+
+def _check_new_role(request: rpc.AuthRoleAddRequest) -> None:
+    check_size("the role's name", request.name.encode(), MAX_USER_NAME_BYTES)
+
+
+def _check_new_permission(request: rpc.AuthRoleGrantPermissionRequest) -> None:
+    check_size("the permission's key", max(request.perm.key, request.perm.range_end, key=len), MAX_NAME_BYTES)
+
+
 def _require_key(key: bytes) -> None:
     if not key:
         raise errors.EMPTY_KEY.new()
@@ -90,6 +116,10 @@ _CHECKS: Final[dict[type[Message], Callable[..., object]]] = {
     rpc.RangeRequest: check_range,
     rpc.PutRequest: check_put,
     rpc.DeleteRangeRequest: check_delete_range,
+    # Only requests that add a name are checked, so that longer names in the store can be used and removed.
+    rpc.AuthUserAddRequest: _check_new_user,
+    rpc.AuthRoleAddRequest: _check_new_role,
+    rpc.AuthRoleGrantPermissionRequest: _check_new_permission,
 }
 
 
@@ -100,23 +130,32 @@ class _Writes:
 
     def __init__(self, operations: Iterable[rpc.RequestOp]) -> None:
         self.puts: set[bytes] = set()
-        self.deletions: list[tuple[bytes, bytes]] = []
-        """Ranges of keys: the first key, and the exclusive end."""
+        self._bounds: list[bytes] = []
+        """The deleted ranges, merged and sorted: a start, its exclusive end, the next start, and so on."""
         nested = [op.request_txn for op in operations if op.HasField("request_txn")]
         own = [op.request_put.key for op in operations if op.HasField("request_put")]
-        for op in operations:
-            if op.HasField("request_delete_range"):
-                start, end = op.request_delete_range.key, op.request_delete_range.range_end
-                self.deletions.append((start, end or start + b"\0"))
+        deletions = [op.request_delete_range for op in operations if op.HasField("request_delete_range")]
+        for start, end in sorted([(each.key, each.range_end) for each in deletions]):
+            self._delete(start, end or start + b"\0")
         for transaction in nested:
             then, otherwise = _Writes(transaction.success), _Writes(transaction.failure)
             # Only one of the branches runs. So both may put the same key, or one may put it and the other delete it.
-            self._add(then.puts | otherwise.puts)
-            self.deletions += then.deletions + otherwise.deletions
+            for key in then.puts | otherwise.puts:
+                self._put(key)
+            bounds = then._bounds + otherwise._bounds
+            for position in range(0, len(bounds), 2):
+                self._delete(bounds[position], bounds[position + 1])
         for key in own:
-            self._add({key})
+            self._put(key)
 
-    def _add(self, keys: set[bytes]) -> None:
-        if not self.puts.isdisjoint(keys) or any(start <= key < end for key in keys for start, end in self.deletions):
+    def _put(self, key: bytes) -> None:
+        if key in self.puts or bisect_right(self._bounds, key) % 2:
             raise errors.DUPLICATE_KEY.new()
-        self.puts |= keys
+        self.puts.add(key)
+
+    def _delete(self, start: bytes, end: bytes) -> None:
+        if start < end:
+            first = bisect_left(self._bounds, start)
+            last = bisect_right(self._bounds, end)
+            # A bound at an odd position lies in a range that is deleted already, and is left out.
+            self._bounds[first:last] = [bound for bound, at in ((start, first), (end, last)) if at % 2 == 0]

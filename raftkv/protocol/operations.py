@@ -230,6 +230,8 @@ previous revision."""
 MAX_TTL_S: Final = 9_000_000_000
 MAX_PROCESS_BYTES: Final = 100
 """The most bytes that a lease keeps of the name of the process that has asked for it."""
+MAX_NAME_BYTES: Final = 16 << 10
+"""The longest name of a lock or an election, and the longest key of a watch or a permission, by default."""
 
 FOR_PINGS: Final = 2
 FOR_LOCKS: Final = 3
@@ -406,6 +408,11 @@ class SizeLimits:
     deleted."""
     max_value_bytes: int
 
+    @property
+    def max_name_bytes(self) -> int:
+        """The limit for acquiring a lock, and for watching a key. A lock with a longer name can be released."""
+        return max(self.max_key_bytes, MAX_NAME_BYTES)
+
 
 def find_refused(data: bytes, limits: SizeLimits, is_forwarded: bool = False) -> tuple[bytes, dict[int, str]]:
     """Check a batch before it is proposed, reading only its headers. Returns the codes of all operations, and position
@@ -445,6 +452,8 @@ def _reason_to_refuse(code: int, key_length: int, value_length: int, expected_le
         return ""
     if not shortest_key:
         return "a key must not be empty"
+    if code in (Code.LOCK, Code.LOCK_SHARED) and key_length > limits.max_name_bytes:
+        return f"the name has {key_length} bytes; at most {limits.max_name_bytes} are allowed"
     is_too_long = row.limits_key and key_length > limits.max_key_bytes
     return f"the key has {key_length} bytes; at most {limits.max_key_bytes} are allowed" if is_too_long else ""
 

@@ -9,6 +9,7 @@ from typing import Final
 from google.protobuf.message import DecodeError, Message
 from google.protobuf.text_format import MessageToString
 
+from raftkv.protocol.field_count import MAX_FIELDS, has_too_many_fields
 from raftkv.protocol.operations import Code, Malformed, Operation
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
@@ -104,6 +105,16 @@ def decode_request(operation: Operation) -> Message:
         return MESSAGES[RequestKind(operation.key[0])][0].FromString(operation.value)
     except (IndexError, ValueError, DecodeError):
         raise Malformed("no request of etcd's API that is known here") from None
+
+
+def is_too_complex(operation: Operation, max_fields: int = MAX_FIELDS) -> bool:
+    """Whether decoding a REQUEST could take far more memory than its size. Only a transaction has lists."""
+    if operation.key[:1] != bytes([RequestKind.TXN]):
+        return False
+    try:
+        return has_too_many_fields(rpc.TxnRequest.DESCRIPTOR, operation.value, max_fields)
+    except DecodeError:
+        return True  # protobuf may decode any number of fields before it fails
 
 
 def describe_request(operation: Operation) -> str:

@@ -121,4 +121,6 @@ INVALID_HASH: Final = RpcError(
 NO_BCRYPT: Final = RpcError(
     StatusCode.UNAUTHENTICATED, "the node refuses passwords without the package bcrypt: install that, and restart it"
 )
-PASSWORD_TOO_LONG: Final = RpcError(StatusCode.UNKNOWN, "bcrypt: password length exceeds 72 bytes")
+PASSWORD_TOO_LONG: Final = RpcError(
+    StatusCode.INVALID_ARGUMENT, "bcrypt: password length exceeds 72 bytes: choose a shorter password"
+)

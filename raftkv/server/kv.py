@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final, Protocol
+from typing import Protocol
 
 from raftkv.protocol import checks
 from raftkv.protocol.errors import ERRORS, NO_SPACE, error_of
@@ -14,6 +14,7 @@ from raftkv.protocol.requests import RequestKind, put_operation, request_operati
 from raftkv.rpc.errors import RpcError
 from raftkv.server.access.callers import Caller
 from raftkv.server.backend import Backend
+from raftkv.server.comparisons import find_overlaps, refusal_if_costly
 from raftkv.server.deletion_log import DeletionLog
 from raftkv.server.failures import TOO_LARGE, too_large_message
 from raftkv.server.host import RunInBackground
@@ -26,9 +27,6 @@ from raftkv.state.etcd.transactions import transact
 from raftkv.state.machine import StateMachine
 from raftkv.state.sorting import Sorter
 from raftkv.wire.etcd import rpc_pb2 as rpc
-
-_GRPC_BYTES: Final = 1 << 19
-"""In etcd, the gRPC library refuses a request that exceeds the limit by more than this, with an error of its own."""
 
 
 class HasHeader(Protocol):
@@ -111,14 +109,17 @@ class KV:
 
     def txn(self, request: rpc.TxnRequest, caller: Caller, respond: Respond) -> Pending | None:
         """Carry out a transaction. If it reads, the response may be a `LargeResponse`."""
-        if checks.check_transaction(request, self._max_operations):
+        only_reads = checks.check_transaction(request, self._max_operations)
+        host = self._backend.host
+        if (overlaps := find_overlaps(request)) and (refusal := refusal_if_costly(host.state, overlaps)):
+            raise refusal
+        if only_reads:
             self.read_transactions += 1
             ranges = [op.request_range for op in (*request.success, *request.failure)]
             is_serializable = all(each.serializable for each in ranges) and bool(ranges)
             ranges += [rpc.RangeRequest(key=compare.key, range_end=compare.range_end) for compare in request.compare]
             select = partial(transact, request=request)
             return RangeRead(self.ranges, ranges, select, caller, respond).begin(is_serializable)
-        host = self._backend.host
         if request.reserve and host.is_leader and (refusal := refusal_if_oversized(host.state, request)):
             raise refusal
         self.write(request_operation(RequestKind.TXN, request), caller.revision, respond, caller)
@@ -134,7 +135,7 @@ class KV:
         caller, for the log of large deletions."""
         size = len(operation.key) + len(operation.value)
         if size > self._max_request_bytes:
-            largest = self._max_request_bytes + _GRPC_BYTES
+            largest = self._max_request_bytes + checks.GRPC_MARGIN_BYTES
             respond(TOO_LARGE if size <= largest else too_large_message(size, largest))
             return
         # If the alarm NOSPACE is raised already, this write's failure must not raise it again: an operator may disarm

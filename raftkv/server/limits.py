@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from raftkv.peers.membership import NOT_A_MEMBER
 from raftkv.protocol.checks import check_request
+from raftkv.protocol.field_count import MAX_FIELDS, SMALL_REQUEST_BYTES
 from raftkv.protocol.operations import (
     OPERATIONS,
     Code,
@@ -18,7 +19,7 @@ from raftkv.protocol.operations import (
     decode_batch,
     find_refused,
 )
-from raftkv.protocol.requests import decode_request
+from raftkv.protocol.requests import decode_request, is_too_complex
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError, no_effect
 from raftkv.server.member_rules import MemberRules
@@ -26,6 +27,8 @@ from raftkv.state.store import MAX_READ_BYTES
 
 ONLY_MEMBERS: Final = no_effect(StatusCode.PERMISSION_DENIED, NOT_A_MEMBER)
 _REQUEST: Final = int(Code.REQUEST)
+_FIELDS_PER_TXN_OP: Final = 32
+"""Enough for a comparison, and for an operation in each of the two branches."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +73,15 @@ class ServiceLimits(SizeLimits):
     """The default values of MAX_STATE_BYTES and MAX_HISTORY_BYTES; 0 if the setting was given explicitly. If the
     current limit is below its default, the limit has been lowered to fit the members' machines."""
 
+    @property
+    def max_fields(self) -> int:
+        """The most fields in a request. A request within the other limits has fewer, unless it nests transactions."""
+        return max(MAX_FIELDS, _FIELDS_PER_TXN_OP * self.max_txn_ops, 2 * self.max_batch_operations)
+
+    @property
+    def too_many_fields(self) -> str:
+        return f"the request has more than {self.max_fields} fields: split it"
+
     def check_batch(self, data: bytes, is_forwarded: bool = False) -> dict[int, str]:
         """Find the operations of a batch that must not be proposed. Returns position -> reason, in order. Raises
         RpcError if the whole batch must not be proposed. `is_forwarded`: another member has forwarded the batch, and
@@ -90,7 +102,7 @@ class ServiceLimits(SizeLimits):
         if not codes:
             raise invalid("the batch has no operations")
         if _REQUEST in codes and not is_forwarded:
-            refused = dict(sorted({**_find_invalid(data, self.max_txn_ops), **refused}.items()))
+            refused = dict(sorted({**_find_invalid(data, self, refused), **refused}.items()))
         return refused
 
     def _why_too_large(self, data: bytes) -> str:
@@ -124,20 +136,25 @@ def _wrong_size(key: bytes, longest: int) -> str:
     return f"the key has {len(key)} bytes; at most {longest} are allowed" if key else "a key must not be empty"
 
 
-def _find_invalid(data: bytes, max_txn_ops: int) -> dict[int, str]:
-    """Find the requests of etcd's API in a batch that break a rule. Returns position -> reason.
+def _find_invalid(data: bytes, limits: ServiceLimits, skipped: Container[int]) -> dict[int, str]:
+    """Find the requests of etcd's API in a batch that break a rule, except at the `skipped` positions. Returns
+    position -> reason.
 
     The state machine relies on this check: if a transaction failed at its second operation, the first one would not be
     undone."""
     refused: dict[int, str] = {}
     for position, operation in enumerate(decode_batch(data).operations):
-        if operation.code is Code.REQUEST:
-            try:
-                check_request(decode_request(operation), max_txn_ops)
-            except RpcError as failed:
-                refused[position] = failed.details.removeprefix("etcdserver: ")
-            except Malformed:
-                pass  # the state machine can't decode it either, and changes nothing
+        if operation.code is not Code.REQUEST or position in skipped:
+            continue
+        if len(operation.value) > SMALL_REQUEST_BYTES and is_too_complex(operation, limits.max_fields):
+            refused[position] = limits.too_many_fields
+            continue
+        try:
+            check_request(decode_request(operation), limits.max_txn_ops)
+        except RpcError as failed:
+            refused[position] = failed.details.removeprefix("etcdserver: ")
+        except Malformed:
+            pass  # the state machine can't decode it either, and changes nothing
     return refused
 
 

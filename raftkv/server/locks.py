@@ -16,6 +16,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+from raftkv.protocol.checks import MAX_REQUEST_BYTES, check_size
 from raftkv.protocol.lock_keys import bounds, key_of
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
@@ -45,6 +46,8 @@ class _Cancellable(Pending):
     since they may come long after the check of the caller's permissions."""
 
     def __init__(self, service: Locks, name: bytes) -> None:
+        """Raises RpcError if the name is too long."""
+        check_size("the name", name, service.max_name_bytes)
         self._service = service
         self._name = name
         self._is_given_up = False
@@ -220,13 +223,20 @@ class Locks:
     `Pending`, its `give_up` has to be called when the client cancels the call."""
 
     def __init__(
-        self, kv: KV, callers: Callers, leases: LeaseService, hub: EventHub, is_corrupt: Callable[[], bool]
+        self,
+        kv: KV,
+        callers: Callers,
+        leases: LeaseService,
+        hub: EventHub,
+        is_corrupt: Callable[[], bool],
+        max_name_bytes: int = MAX_REQUEST_BYTES,
     ) -> None:
         """`is_corrupt` returns whether the alarm CORRUPT is raised."""
         self.kv = kv
         self.callers = callers
         self.leases = leases
         self.hub = hub
+        self.max_name_bytes = max_name_bytes
         self._is_corrupt = is_corrupt
         self._waiting: dict[LockWaiter, None] = {}
         """The callers that wait, as an ordered set. It needs no lock, since single operations on a dict are atomic."""

@@ -1,25 +1,28 @@
-"""Refuses a transaction that would evict all keys of a quota, and then its own keys too.
+"""Refuses requests that the state machine would accept, although they harm other clients.
 
-The state machine would admit such a transaction, because its field `reserve` lets it exceed the quota. But eviction
-then continues until the prefix is within the quota itself. That behaviour can't change without a new version of the
-state machine, so the leader refuses the transaction before it proposes it. Safe from any thread.
+What the state machine accepts can't change without a new version of it, so the leader refuses them before it proposes
+them. Safe from any thread.
+
+One such request is a transaction that would evict all keys of a quota, and then its own keys too. Its field `reserve`
+lets it exceed the quota, but eviction then continues until the prefix is within the quota itself.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import Container, Iterable
 from typing import Final
 
 from google.protobuf.message import DecodeError
 
+from raftkv.protocol.checks import check_request
 from raftkv.protocol.key_ranges import quoted
 from raftkv.protocol.operations import Code, decode_fields
-from raftkv.protocol.requests import RequestKind
+from raftkv.protocol.requests import MESSAGES, RequestKind
 from raftkv.protocol.units import show_bytes
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
+from raftkv.server.comparisons import find_overlaps, may_overlap, refusal_if_costly
 from raftkv.state.etcd.leases import LeaseRecord
 from raftkv.state.quotas.quota import PrefixQuota, is_dispensable
 from raftkv.state.record import DEADLINE_BYTES, LEASE_BYTES, encode_record, lease_of, size_of, value_of
@@ -27,21 +30,40 @@ from raftkv.state.store import Store
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _TXN: Final = bytes([RequestKind.TXN])
+_WITH_NEW_NAMES: Final = [
+    bytes([kind]) for kind in (RequestKind.USER_ADD, RequestKind.ROLE_ADD, RequestKind.ROLE_GRANT_PERMISSION)
+]
 _RESERVE_TAG: Final = rpc.TxnRequest(reserve=1).SerializeToString()[:-1]
 
 
-def find_oversized(store: Store, batch: bytes, is_forwarded: bool) -> dict[int, RpcError]:
-    """Find the oversized transactions in a valid batch. Returns position -> error. Clients of the native API get
-    INVALID_ARGUMENT, as for a value that is too large: after the status of a full quota, workers would wait for
-    space."""
+def find_oversized(store: Store, batch: bytes, skipped: Container[int], is_forwarded: bool) -> dict[int, RpcError]:
+    """Find the oversized requests in a valid batch, except at the `skipped` positions. Returns position -> error.
+    Clients of the native API get INVALID_ARGUMENT, as for a value that is too large: after the status of a full quota,
+    workers would wait for space."""
     refused: dict[int, RpcError] = {}
-    if store.quotas.all and _RESERVE_TAG in batch:
-        for position, (code, kind, message, _, _) in enumerate(decode_fields(batch)[3]):
-            if code == Code.REQUEST and kind == _TXN:
-                with suppress(DecodeError):  # the state machine can't decode it either
-                    if error := refusal_if_oversized(store, rpc.TxnRequest.FromString(message)):
-                        refused[position] = error if is_forwarded else error.new(StatusCode.INVALID_ARGUMENT)
+    for position, (code, kind, message, _, _) in enumerate(decode_fields(batch)[3]):
+        if code != Code.REQUEST or position in skipped:
+            continue
+        try:
+            if kind[:1] == _TXN:
+                _check_transaction(store, message)
+            elif is_forwarded and kind in _WITH_NEW_NAMES:  # a member of 1.10.0 forwards names of any length
+                check_request(MESSAGES[RequestKind(kind[0])][0].FromString(message))
+        except RpcError as error:
+            refused[position] = error.new(error.code if is_forwarded else StatusCode.INVALID_ARGUMENT)
+        except DecodeError:
+            pass  # the state machine can't decode it either
     return refused
+
+
+def _check_transaction(store: Store, message: bytes) -> None:
+    """Raise RpcError if an encoded transaction is oversized. Most transactions need not be decoded for that."""
+    if may_overlap(message) or (store.quotas.all and _RESERVE_TAG in message):
+        request = rpc.TxnRequest.FromString(message)
+        if (overlaps := find_overlaps(request)) and (refusal := refusal_if_costly(store, overlaps)):
+            raise refusal
+        if refusal := refusal_if_oversized(store, request):
+            raise refusal
 
 
 def refusal_if_oversized(store: Store, request: rpc.TxnRequest) -> RpcError | None:

@@ -33,6 +33,10 @@ _MAX_NOTED: Final = 10_000
 """A CreationOrder is dropped if this many changes accumulate before it is read."""
 _FEW: Final = 2000
 """Up to this many changed keys, a read inserts all of them. If there are more, it inserts only those in its range."""
+_MAX_SEARCHES: Final = 32
+"""This many searches of the changed keys take about as long as inserting them all, which the next lookup then does.
+One transaction may have thousands of ranges."""
+_SAMPLED_KEYS: Final = 10_000
 
 
 def sort_keys(keys: list[bytes]) -> Generator[None, None, list[list[bytes]]]:
@@ -158,9 +162,20 @@ class UnsortedKeys(SortedKeys):
 
 
 class KeyIndex(SortedKeys):
-    """The store's own index, which follows its writes. Only the thread that holds the replica's lock may use it."""
+    """The store's own index, which follows its writes. Only the thread that holds the replica's lock may use it,
+    except for `estimator`."""
 
-    __slots__ = ("_find", "_is_copied", "_orders", "_pause", "_searched", "_shared", "changed", "was_searched")
+    __slots__ = (
+        "_find",
+        "_is_copied",
+        "_orders",
+        "_pause",
+        "_searched",
+        "_searches",
+        "_shared",
+        "changed",
+        "was_searched",
+    )
 
     def __init__(
         self, keys: Iterable[bytes], find: Callable[[bytes], bytes | None], pause: Callable[[], None] = let_others_run
@@ -180,6 +195,8 @@ class KeyIndex(SortedKeys):
         self._searched: tuple[bytes, bytes | None, int] | None = None
         """The range of the latest search, and the length of `changed` at that time. One request looks its range up
         several times, and has to search only once."""
+        self._searches = 0
+        """The number of searches since keys were last removed from `changed`."""
         self.was_searched = False
         """Set when a lookup of a range had to search more than `_FEW` changed keys. Each further lookup, for a read or
         for a write such as the deletion of a range, searches them again. So the caller of `merge` should call it
@@ -190,6 +207,7 @@ class KeyIndex(SortedKeys):
         some = self.changed[-limit:]
         del self.changed[-limit:]
         self._searched = None
+        self._searches = 0
         self._update(some)
 
     def frozen(self, start: bytes, end: bytes | None) -> SortedKeys:
@@ -198,6 +216,26 @@ class KeyIndex(SortedKeys):
         self._prepare(start, end)
         self._shared = set(map(id, self._chunks))
         return SortedKeys(self._chunks.copy(), self._first.copy())
+
+    def estimator(self) -> Callable[[bytes, bytes | None], int]:
+        """Return a function like `count` that needs no lock, and changes nothing. Its result is approximate if keys
+        change meanwhile, or if so many have changed that only a sample of them is looked at."""
+        heads = [(head[0], chunk) for chunk in self._chunks.copy() if (head := chunk[:1])]
+        listed = SortedKeys([[], *(chunk for _, chunk in heads)], [b"", *(first for first, _ in heads)])
+        step = len(self.changed) // _SAMPLED_KEYS + 1
+        created: list[bytes] = []
+        deleted: list[bytes] = []
+        for key in sorted(set(self.changed[::step])):
+            exists = self._find(key) is not None
+            if exists != (listed.count(key, key + b"\0") > 0):
+                (created if exists else deleted).append(key)
+        gained = SortedKeys([created], [b""])
+        lost = SortedKeys([deleted], [b""])
+
+        def count(start: bytes, end: bytes | None) -> int:
+            return max(listed.count(start, end) + step * (gained.count(start, end) - lost.count(start, end)), 0)
+
+        return count
 
     def begin_copy(self) -> int:
         """Call this before the store's keys are copied for `replace`. The copy need not be atomic: it may be wrong
@@ -209,6 +247,7 @@ class KeyIndex(SortedKeys):
         """Replace the index by the result of `sort_keys`. `changed` is the result of `begin_copy`."""
         del self.changed[:changed]
         self._searched = None
+        self._searches = 0
         self._is_copied = False
         self._chunks = chunks or [[]]
         self._first = [b"", *(chunk[0] for chunk in chunks[1:])]
@@ -280,8 +319,14 @@ class KeyIndex(SortedKeys):
             self.merge(_FEW)
         elif not self._is_searched(start, end):
             self.was_searched = True
+            self._searches += 1
+            unsearched = self.changed
+            if self._searches > _MAX_SEARCHES:
+                start, end = b"", None
+                if self._searched is not None and self._searched[:2] == (start, end):
+                    unsearched = self.changed[self._searched[2] :]
             # The keys stay in `changed`, which is harmless: updating a key twice gives the same result.
-            for some in in_pieces(self.changed, self._pause):
+            for some in in_pieces(unsearched, self._pause):
                 self._update(_within(some, start, end))
             self._searched = start, end, len(self.changed)
 

@@ -34,7 +34,7 @@ def parse_text(request: str) -> Operation:
     code = _CODES.get(word.upper())
     if code is None:
         raise Malformed(f"unknown command {word[:20]!r}")
-    words = rest.split(" ", 1) if code is Code.SET else rest.split(" ")
+    words = rest.split(" ", 1 if code is Code.SET else 3)  # no command has a fourth word
     usage = _USAGES[code]
     if len(words) != usage.count(" ") or not is_word(words[0]):
         raise Malformed(f"expected {usage}")

@@ -13,7 +13,15 @@ from tests.releases.definitions import checksum, definitions_of, state_machine_i
 from tests.releases.test_constants import constants_of
 from tests.support.releases import LAST_RELEASE, ROOT, program_of
 
-HARMLESS = {}
+HARMLESS = {    "state/etcd/transactions.py: _holds 03b3c4c7": "the bytes that it leaves out decide no comparison",
+    "state/etcd/responses.py: RangeReader.read 2a7f8100": "only decides whether the response is sent",
+    "state/text_commands.py: parse_text c138fd50": "four words are too many for each command, as more were",
+    "state/key_index.py: KeyIndex.__slots__ 85ac18d2": "adds a count that only decides when keys are sorted",
+    "state/key_index.py: KeyIndex.__init__ 4822ca4a": "sets that count",
+    "state/key_index.py: KeyIndex.merge ac5afc7a": "resets that count",
+    "state/key_index.py: KeyIndex.replace 7bbfb846": "resets that count",
+    "state/key_index.py: KeyIndex._prepare 127b0fc5": "may bring more than the range up to date",
+}
 """The definitions that differ from the last release's, each with one line on why no replica can diverge, such as
 `"state/sorting.py: is_unsorted 1a2b3c4d": "only decides when the keys are sorted"`. The test prints the key. It ends
 with a checksum, so that a reason does not cover later changes. Empty this when `LAST_RELEASE` changes."""

@@ -19,7 +19,7 @@ from raftkv.server.failures import go_name
 from raftkv.server.observation.clients import ClientRecord
 from raftkv.server.observation.traffic import Traffic
 from raftkv.server.watches.hub import EventHub
-from raftkv.wire.etcd.rpc_pb2 import ResponseHeader, WatchCreateRequest
+from raftkv.wire.etcd.rpc_pb2 import ResponseHeader, WatchCreateRequest, WatchRequest
 
 
 class CheckedWatchStream(WatchStream):
@@ -31,8 +31,9 @@ class CheckedWatchStream(WatchStream):
         callers: Callers,
         traffic: Traffic,
         record: ClientRecord | None,
+        request_type: type[WatchRequest],
     ) -> None:
-        super().__init__(hub, header, call, record)
+        super().__init__(hub, header, call, record, request_type)
         self._client = call
         self._traffic = traffic
         self._callers = callers

@@ -1,35 +1,57 @@
-"""Decodes transactions. For one that is nested too deep, protobuf's own `FromString` gives another error than etcd."""
+"""Decodes the requests of etcd's API, unless they are too large."""
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any, Final, TypeVar, cast
 
 from google.protobuf.empty_pb2 import Empty
-from google.protobuf.message import DecodeError
+from google.protobuf.message import DecodeError, Message
 from google.protobuf.unknown_fields import UnknownFieldSet
 
 from raftkv.protocol import errors
+from raftkv.protocol.checks import GRPC_MARGIN_BYTES
+from raftkv.protocol.field_count import SMALL_REQUEST_BYTES, has_too_many_fields
+from raftkv.server.failures import too_large_message
+from raftkv.server.limits import ServiceLimits, invalid
 from raftkv.wire.etcd import rpc_pb2 as rpc
+
+Request = TypeVar("Request", bound=Message)
 
 _DEEPEST: Final = 49
 """How many levels of transactions may be inside the outermost one. protobuf decodes at most 100 levels of nested
 messages, and every transaction, the outermost one too, needs two: for its operations, and for their requests."""
 
 
-class TransactionRequest:
-    """Decodes a TxnRequest. If it is nested too deep for protobuf, it is refused with the error for too many
-    operations. etcd has the same error for deep nesting, but allows more levels."""
+def limited(request_type: type[Request], limits: ServiceLimits) -> type[Request]:
+    """Return a stand-in for the type of a request. Its `FromString` raises RpcError if the request is too large."""
+    return cast("type[Request]", _LimitedType(request_type, limits))
 
-    DESCRIPTOR = rpc.TxnRequest.DESCRIPTOR
 
-    @staticmethod
-    def FromString(data: bytes) -> rpc.TxnRequest:  # noqa: N802 (protobuf's name)
+class _LimitedType:
+    def __init__(self, request_type: type[Message], limits: ServiceLimits) -> None:
+        self.DESCRIPTOR = request_type.DESCRIPTOR
+        self._decode = request_type.FromString
+        self._is_transaction = request_type is rpc.TxnRequest
+        self._limits = limits
+
+    def FromString(self, data: bytes) -> Message:  # noqa: N802 (protobuf's name)
+        if len(data) > SMALL_REQUEST_BYTES:
+            self._check_size(data)
         try:
-            return rpc.TxnRequest.FromString(data)
+            return self._decode(data)
         except DecodeError:
-            if _is_nested_too_deep(data):
+            # etcd has the same error for deep nesting, but allows more levels than protobuf.
+            if self._is_transaction and _is_nested_too_deep(data):
                 raise errors.TOO_MANY_OPERATIONS.new() from None
             raise
+
+    def _check_size(self, data: bytes) -> None:
+        limits = self._limits
+        largest = limits.max_request_bytes + GRPC_MARGIN_BYTES
+        if len(data) > largest:
+            raise too_large_message(len(data), largest)
+        if has_too_many_fields(self.DESCRIPTOR, data, limits.max_fields):
+            raise errors.TOO_MANY_OPERATIONS.new() if self._is_transaction else invalid(limits.too_many_fields)
 
 
 def _is_nested_too_deep(transaction: bytes) -> bool:

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Final, cast
+from typing import Final
 
 from google.protobuf.message import Message
 
 from raftkv.api.call_meter import CallMeter, origin_of
 from raftkv.api.etcd.checked_watch_stream import CheckedWatchStream
 from raftkv.api.etcd.cluster import ClusterService
-from raftkv.api.etcd.decoding import TransactionRequest
+from raftkv.api.etcd.decoding import limited
 from raftkv.api.etcd.large_responses import LargeResponseSender
 from raftkv.api.etcd.maintenance import Maintenance
 from raftkv.api.etcd.methods import LOGIN, LONG, RANGE_STREAM, UnaryMethod
@@ -61,7 +61,7 @@ class EtcdApi:
             calls = listener.logins if path == LOGIN else listener.long_calls if path in LONG else listener.calls
             kind = "server_stream" if path == RANGE_STREAM else "unary"
             respond = partial(self._log_in, unary) if path == LOGIN else unary.respond
-            methods.unary(path, request_type, respond, None, calls, loop, kind)
+            methods.unary(path, limited(request_type, server.limits), respond, None, calls, loop, kind)
         methods.bidirectional(_KEEP_ALIVE, self._begin_keep_alive, loop)
         methods.bidirectional(_OBSERVE, self._begin_observe, loop)
         methods.bidirectional(_WATCH, self._begin_watch, loop)
@@ -81,7 +81,7 @@ class EtcdApi:
             "etcdserverpb.KV/RangeStream": (rpc.RangeRequest, kv.encoded_range),
             "etcdserverpb.KV/Put": (rpc.PutRequest, kv.put),
             "etcdserverpb.KV/DeleteRange": (rpc.DeleteRangeRequest, kv.delete_range),
-            "etcdserverpb.KV/Txn": (cast(type[Message], TransactionRequest), kv.txn),
+            "etcdserverpb.KV/Txn": (rpc.TxnRequest, kv.txn),
             "etcdserverpb.KV/Compact": (rpc.CompactionRequest, kv.compact),
             "etcdserverpb.Lease/LeaseGrant": (rpc.LeaseGrantRequest, leases.grant),
             "etcdserverpb.Lease/LeaseRevoke": (rpc.LeaseRevokeRequest, leases.revoke),
@@ -136,7 +136,8 @@ class EtcdApi:
                 self._server.leases.keep_alive, request, Authorization(caller, permissions_of(request)), end
             )
 
-        return OrderedStreamHandler(call, rpc.LeaseKeepAliveRequest, renew, _RENEWALS_AT_ONCE)
+        request_type = limited(rpc.LeaseKeepAliveRequest, self._server.limits)
+        return OrderedStreamHandler(call, request_type, renew, _RENEWALS_AT_ONCE)
 
     def _begin_observe(self, call: Call) -> Receiver:
         """Serve a call of Observe. The call's first request stays pending until it fails, so `OrderedStreamHandler`
@@ -150,20 +151,22 @@ class EtcdApi:
             self._guard.keep_requiring(_OBSERVE, call, caller, permissions_of(request))
             at_end(call, self._server.locks.observe(request, send, fail).give_up)
 
-        return OrderedStreamHandler(call, elections.LeaderRequest, observe)
+        return OrderedStreamHandler(call, limited(elections.LeaderRequest, self._server.limits), observe)
 
     def _begin_watch(self, call: Call) -> Receiver:
         hub = self._server.watches
         header = self._server.backend.header
         callers = self._server.callers
         record = self._record_while_open(call) if call.account.is_limited else None
+        request_type = limited(rpc.WatchRequest, self._server.limits)
         stream: WatchStream
         if callers.state.auth.enabled:
-            stream = checked = CheckedWatchStream(hub, header, call, callers, self._server.traffic, record)
+            traffic = self._server.traffic
+            stream = checked = CheckedWatchStream(hub, header, call, callers, traffic, record, request_type)
             self._guard.keep_checking(call, checked.check_soon)
         else:
             self._guard.admit(call)
-            stream = WatchStream(hub, header, call, record)
+            stream = WatchStream(hub, header, call, record, request_type)
             self._guard.keep_requiring(_WATCH, call, callers.unchecked)
         at_end(call, stream.over)
         return stream

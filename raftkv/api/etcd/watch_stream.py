@@ -13,6 +13,7 @@ from raftkv.compiling import mypyc_attr
 from raftkv.protocol import errors
 from raftkv.protocol.revisions import from_etcd, to_etcd
 from raftkv.rpc.call import AnyCall, fail_call, send_all
+from raftkv.rpc.errors import RpcError
 from raftkv.rpc.frames import EARLY_BYTES
 from raftkv.rpc.messages import HEAD_BYTES
 from raftkv.server.failures import MALFORMED
@@ -38,9 +39,16 @@ class WatchStream:
     methods."""
 
     def __init__(
-        self, hub: EventHub, header: Callable[[int], ResponseHeader], call: AnyCall, record: ClientRecord | None = None
+        self,
+        hub: EventHub,
+        header: Callable[[int], ResponseHeader],
+        call: AnyCall,
+        record: ClientRecord | None = None,
+        request_type: type[WatchRequest] = WatchRequest,
     ) -> None:
-        """`record` is the client's record, in which the bytes of the responses are counted."""
+        """`record` is the client's record, in which the bytes of the responses are counted. `request_type` may be
+        the result of `decoding.limited`."""
+        self._decode = request_type.FromString
         self._record = record
         self._hub = hub
         self._header = header
@@ -149,9 +157,11 @@ class WatchStream:
             data = self._waiting.popleft()
             self._call.release(len(data) + HEAD_BYTES)
             try:
-                self._handle(WatchRequest.FromString(data))
+                self._handle(self._decode(data))
             except DecodeError:
                 fail_call(self._call, MALFORMED)
+            except RpcError as too_large:  # the stream's other watches go on
+                self._refuse(too_large.details)
 
     def _handle(self, request: WatchRequest) -> None:
         if self._is_over:

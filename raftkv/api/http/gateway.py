@@ -95,6 +95,8 @@ the replica's lock would be held."""
 _MAX_OBJECTS: Final = 100_000
 """The most objects in a body. A million would slow down all threads for so long that the leader would lose its
 leadership."""
+_MAX_VALUES: Final = 5 * _MAX_OBJECTS
+"""The most fields and items of lists in a body. Decoded, each may take 20 times its size."""
 
 
 class Gateway:
@@ -286,7 +288,7 @@ def _messages_in(body: bytes, method: MethodDescriptor) -> list[bytes]:
 
 def _objects_in(body: bytes) -> Iterator[Any]:
     """Decode the sequence of JSON values in a body. Raises ValueError."""
-    if body.count(b"{") > _MAX_OBJECTS:
+    if body.count(b"{") > _MAX_OBJECTS or body.count(b"[") + body.count(b",") > _MAX_VALUES:
         raise ValueError("it has too many objects")
     text = body.decode().rstrip()
     decoder = json.JSONDecoder()
@@ -300,6 +302,8 @@ def _objects_in(body: bytes) -> Iterator[Any]:
         except RecursionError:
             raise ValueError(_TOO_DEEP) from None
         yield value
+        if not isinstance(value, dict):
+            return  # this is no request, and millions of numbers may follow
 
 
 def _decode(request_type: type[Message], fields: Any) -> Message:

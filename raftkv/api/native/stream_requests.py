@@ -26,6 +26,7 @@ from raftkv.api.native.requests import NOT_READ, NativeRequests, Refusals
 from raftkv.api.native.stream_meter import BATCH, GET, StreamMeter
 from raftkv.api.native.stream_waits import LOCKS, StreamWaits
 from raftkv.api.native.write_order import WriteOrder
+from raftkv.protocol.field_count import SMALL_REQUEST_BYTES, has_too_many_fields, id_of_request
 from raftkv.protocol.operations import (
     FOUND,
     MISSING,
@@ -119,6 +120,9 @@ class StreamRequests(NativeRequests):
     def _take(self, data: bytes) -> None:
         request = wire.ClientRequest()
         try:
+            if len(data) > SMALL_REQUEST_BYTES and (refusal := self._refusal_of(wire.ClientRequest, data)):
+                self.fail(id_of_request(data), refusal, is_write=True)
+                return
             request.ParseFromString(data)
         except DecodeError:
             self.fail(0, invalid("not a ClientRequest"), is_write=True)  # it may have been a write
@@ -162,8 +166,14 @@ class StreamRequests(NativeRequests):
                 raise invalid(_ONE_FIELD)
             if request.sender:
                 self._server.host.enqueue(FollowerWaits(request.sender))
-        except RpcError as refusal:
-            self.fail(request.id, refusal, bool(request.batch))
+        except RpcError as error:
+            self.fail(request.id, error, bool(request.batch))
+
+    def _refusal_of(self, request_type: type[Message], data: bytes) -> RpcError | None:
+        """Return the error for a request that would take too much memory to decode. May raise DecodeError."""
+        limits = self.context.limits
+        is_refused = has_too_many_fields(request_type.DESCRIPTOR, data, limits.max_fields)
+        return invalid(limits.too_many_fields) if is_refused else None
 
     def fail(self, id: int, cause: RpcError | NotLeader | Unknown, is_write: bool = False) -> None:
         if is_write:
@@ -315,8 +325,11 @@ class StreamRequests(NativeRequests):
         request_type, method_of = CALLS.get(request.call, _UNKNOWN_CALL)
         if request.call == "Wait":
             request_type, method_of = wire.WaitRequest, lambda _: self._stream_waits().wait
+        data = request.message
         try:
-            message = request_type.FromString(request.message)
+            if len(data) > SMALL_REQUEST_BYTES and (refusal := self._refusal_of(request_type, data)):
+                raise refusal
+            message = request_type.FromString(data)
         except DecodeError:
             respond(MALFORMED)
             return

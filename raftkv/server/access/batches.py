@@ -5,7 +5,7 @@ A batch may have operations of many threads of a client, so one that is not allo
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import Final
 
 from google.protobuf.message import DecodeError
@@ -33,8 +33,9 @@ _EXPLAINED: Final = 100
 """At most this many reasons name the user and the key. Otherwise a small request could cause a huge response."""
 
 
-def authorize_batch(caller: Caller, batch: bytes) -> tuple[bytes, dict[int, str]]:
-    """Return a valid batch as it has to enter the log, and position -> reason for the operations that are denied."""
+def authorize_batch(caller: Caller, batch: bytes, invalid: Container[int] = ()) -> tuple[bytes, dict[int, str]]:
+    """Return a valid batch as it has to enter the log, and position -> reason for the operations that are denied.
+    `invalid` has the positions of operations that are refused anyway. Requests among them are not decoded."""
     session, lowest_pending, codes, fields = decode_fields(batch)
     if not codes.strip(_PLAIN_WRITES) and _may_write_all(caller, fields):
         return batch, {}  # the usual case; the general check creates an object for each key, and is much slower
@@ -43,6 +44,9 @@ def authorize_batch(caller: Caller, batch: bytes) -> tuple[bytes, dict[int, str]
     denied: dict[int, str] = {}
     for position, (code, key, value, expected, sequence) in enumerate(fields):
         operation = Operation(_CODES[code], key, value, expected, sequence)
+        if position in invalid and code == Code.REQUEST:
+            operations.append(operation)
+            continue
         operations.append(logged := _with_author(with_digest(operation, caller), caller))
         is_changed = is_changed or logged is not operation
         if reason := caller.denial(permissions_of_operation(logged)):

@@ -18,6 +18,7 @@ from raftkv.protocol.requests import (
     RELEASED_BY_OPERATOR,
     RequestKind,
     decode_request,
+    is_too_complex,
 )
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
@@ -129,8 +130,9 @@ def key_of_operation(operation: Operation) -> bytes:
     """Return the first key of an operation, or the name of its lock or queue; empty if it has none."""
     if operation.code != Code.REQUEST:
         return operation.key.partition(JOBS)[0]
-    with suppress(Malformed):
-        return key_of_request(decode_request(operation))
+    if not is_too_complex(operation):  # the operation may have been refused for that reason
+        with suppress(Malformed):
+            return key_of_request(decode_request(operation))
     return b""
 
 

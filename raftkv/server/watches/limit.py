@@ -3,22 +3,33 @@
 from __future__ import annotations
 
 import threading
+from collections.abc import Callable
 from typing import Final
 
 from raftkv.protocol.client_limits import CLIENT_LIMITS, TOO_MANY_WATCHES
+from raftkv.protocol.operations import MAX_NAME_BYTES
 from raftkv.rpc.counting.reserve import UserReserve
 from raftkv.rpc.sockets.accounts import Account
 
 _KEY_BYTES_PER_WATCH: Final = 1024
-"""A watch counts once more towards the limit for each multiple of this size in the bounds of its range. The bounds may
-be as long as a request."""
+"""A watch counts once more towards the limit for each multiple of this size in the bounds of its range."""
 
 
 class WatchLimit:
     """Counts the watches and their unsent bytes. Only the hub's thread may call `admit` and `release`."""
 
-    def __init__(self, max_watches: int, share: float, max_unsent_bytes: int) -> None:
-        """`share` is the part of the watches that one address may have."""
+    def __init__(
+        self,
+        max_watches: int,
+        share: float,
+        max_unsent_bytes: int,
+        max_key_bytes: int = MAX_NAME_BYTES,
+        find: Callable[[bytes], bytes | None] = lambda _: None,
+    ) -> None:
+        """`share` is the part of the watches that one address may have. A single key may exceed `max_key_bytes` if
+        `find` returns its record, since clients of etcd's API can write longer keys."""
+        self._max_key_bytes = max_key_bytes
+        self._find = find
         self.max_watches = max_watches
         self.max_unsent_bytes = max_unsent_bytes
         self._share = max(int(max_watches * share), 1)
@@ -29,6 +40,9 @@ class WatchLimit:
 
     def admit(self, start: bytes, end: bytes, account: Account, user: str) -> str:
         """Count a watch of this range until `release`, or return the reason for its refusal."""
+        size = max(len(start), len(end))
+        if size > self._max_key_bytes and (end or self._find(start) is None):
+            return f"the key has {size} bytes; at most {self._max_key_bytes} are allowed in a watch: watch a prefix"
         weight = _weight(start, end)
         has_capacity = self.used + weight <= self.max_watches
         has_share = account.watches + weight <= self._share or not account.is_limited

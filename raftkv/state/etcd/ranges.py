@@ -159,6 +159,11 @@ def takes_long(store: Store, *requests: RangeRequest) -> bool:
     return sum(keys_to_read(store, request) for request in ranges) > _MAX_KEYS_AT_ONCE
 
 
+def visits_all(request: RangeRequest) -> bool:
+    """Whether a request may visit all keys of its range, however few it returns."""
+    return not request.count_only and (_filters(request) or _sorts(request))
+
+
 def may_return_many(request: RangeRequest) -> bool:
     return bool(request.range_end) and not request.count_only and not 0 < request.limit <= _MAX_KEYS_AT_ONCE
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from raftkv.protocol.protobuf import field_head, only_header
 from raftkv.state.etcd.key_values import PREV_KVS, KeyValues
-from raftkv.state.etcd.ranges import RangeCopy, copy_ranges, require_sort_target, select_range, takes_long
+from raftkv.state.etcd.ranges import RangeCopy, copy_ranges, require_sort_target, select_range, takes_long, visits_all
 from raftkv.state.store import Store
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
@@ -59,7 +59,7 @@ class RangeReader:
             return rpc.RangeResponse()
         response, items = select_range(store, request)
         found = KeyValues(items, not request.keys_only)
-        self._keys += len(found)
+        self._keys += response.count if request.range_end and visits_all(request) else len(found)
         self._add(number, found, response)
         return response
 

@@ -12,7 +12,7 @@ from raftkv.state.etcd.ranges import RangeCopy, keys_in, require_readable, requi
 from raftkv.state.etcd.responses import LargeResponse, RangeReader
 from raftkv.state.etcd.writes import check_puts, delete_keys, put_key
 from raftkv.state.pauses import in_pieces, let_others_run
-from raftkv.state.record import lease_of, mod_revision_of, unpack_head, value_of, version_of
+from raftkv.state.record import VALUE_AT, lease_of, mod_revision_of, unpack_head, value_size_of, version_of
 from raftkv.state.store import Store
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
@@ -137,7 +137,9 @@ def _holds(record: bytes | None, compare: rpc.Compare) -> bool:
     if compare.target == rpc.Compare.VALUE:
         if record is None:
             return False
-        actual, given = value_of(record), compare.value
+        given = compare.value
+        # One byte more than is given decides the comparison, so a large value need not be copied.
+        actual = record[VALUE_AT : VALUE_AT + min(value_size_of(record), len(given) + 1)]
     elif compare.target == rpc.Compare.MOD:
         actual, given = 0 if record is None else to_etcd(mod_revision_of(record)), compare.mod_revision
     elif compare.target == rpc.Compare.CREATE:

@@ -92,8 +92,10 @@ def test_call_is_aborted_if_its_work_in_the_background_fails(server, large):
         (b'{"unknown":' + b"[" * 500_000 + b"]" * 500_000 + b"}", "nested too deep"),
         (b'{"success":[{"request_txn":' * 1000 + b"{}" + b"}]}" * 1000, "nested too deep"),
         (b'{"compare":[' + b"{}," * 200_000 + b"{}]}", "too many objects"),
+        (b'{"other":[' + b"[]," * 300_000 + b"[]]}", "too many objects"),
+        (b'{"other":[' + b"0," * 600_000 + b"0]}", "too many objects"),
     ],
-    ids=["arrays", "transactions", "objects"],
+    ids=["arrays", "transactions", "objects", "lists", "numbers"],
 )
 def test_body_that_would_take_too_long_is_refused(server, body, reason):
     server.post("kv/txn", body)

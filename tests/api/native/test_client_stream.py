@@ -624,3 +624,11 @@ def test_large_forwarded_batch_gets_its_reply_at_once() -> None:
 def test_forwarded_batch_with_a_refusal_gets_its_reply_at_once(client: Client) -> None:
     mixed = batch(Operation(Code.SET, b"k", b"v"), Operation(Code.SET, b"", b"v"))
     assert list(client.ask(2, batch=mixed, statuses_only=True).statuses) == [Status.DONE, REFUSED]
+
+
+def test_request_with_very_many_fields_is_refused_undecoded(node: FakeNode) -> None:
+    client = Client(node)
+    message = b"\x1a\x00" * 200_000  # empty reports
+    assert "more than 131072 fields" in client.ask(1, call="RenewLeases", message=message).details
+    reply = client.ask(2, get=[b""] * 200_000)
+    assert (reply.code, reply.details) == (INVALID, "the request has more than 131072 fields: split it")

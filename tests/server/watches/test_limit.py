@@ -56,3 +56,12 @@ def test_events_beyond_the_budget_wait_in_the_history():
     assert (slow.events(), limit.unsent_bytes) == (fast.events(), 0)
     gone.read_all()
     assert limit.unsent_bytes == 0
+
+
+def test_key_has_a_limit_unless_it_is_stored():
+    stored = b"stored key"
+    client = Client(limit=WatchLimit(10, 1, 1 << 20, 5, {stored: b"record"}.get))
+    assert [refusal(client, b"12345"), refusal(client, stored)] == ["", ""]
+    assert "the key has 6 bytes; at most 5" in refusal(client, b"123456")
+    assert "the key has 6 bytes; at most 5" in refusal(client, b"1", range_end=b"123456")
+    assert "the key has 10 bytes; at most 5" in refusal(client, stored, range_end=b"t")

@@ -93,6 +93,13 @@ def test_transaction_with_too_many_keys_to_read_still_writes(monkeypatch):
 
 
 @plain_only
+@pytest.mark.parametrize("fields", [{"min_mod_revision": 10**6}, {"sort_target": "VALUE", "limit": 1}])
+def test_keys_that_a_range_visits_count_even_if_it_returns_few(monkeypatch, fields):
+    monkeypatch.setattr(responses, "MAX_KEYS_OF_TRANSACTION", 150)
+    assert transact(filled(100), rpc.TxnRequest(success=[get(**EVERYTHING, **fields)] * 3)).has_too_many_keys
+
+
+@plain_only
 def test_only_the_keys_of_its_ranges_count_towards_the_limit_of_a_transaction(monkeypatch):
     monkeypatch.setattr(responses, "MAX_KEYS_OF_TRANSACTION", 4000)
     put = rpc.RequestOp(request_put=rpc.PutRequest(key=b"k", value=b"v"))
