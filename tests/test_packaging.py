@@ -326,13 +326,6 @@ def test_the_package_has_the_names_of_the_contract_and_no_others() -> None:
     assert all(getattr(raftkv, name) for name in raftkv.__all__)
 
 
-def test_public_names_can_also_be_imported_from_the_client_library():
-    """As when `raftkv.client` was a single module."""
-    names: dict[str, object] = {}
-    exec("from raftkv.client import *", names)
-    assert {name: names.get(name) for name in raftkv.__all__ if name != "__version__"} == {
-        name: getattr(raftkv, name) for name in raftkv.__all__ if name != "__version__"
-    }
 
 
 @pytest.mark.parametrize("client", [raftkv.Client, raftkv.AsyncClient])

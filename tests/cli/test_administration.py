@@ -69,10 +69,10 @@ def test_add_and_remove_commands_change_the_members(cluster: FakeCluster):
     ("command", "error"),
     [
         ("MEMBER ADD 4", "expected MEMBER ADD id=address; nothing was done"),
-        ("ADD four=h:1", "'four' is not a member's id: an id is a whole number from 1 on; nothing was done"),
+        ("MEMBER ADD four=h:1", "'four' is not a member's id: an id is a whole number from 1 on; nothing was done"),
         ("MEMBER ADD 4=h:0", "'h:0': a port lies between 1 and 65535; nothing was done"),
-        ("ADD", "expected MEMBER ADD id=address; nothing was done"),
-        ("REMOVE x", "'x' is not a member's id: an id is a whole number from 1 on; nothing was done"),
+        ("MEMBER ADD", "expected MEMBER ADD id=address; nothing was done"),
+        ("MEMBER REMOVE x", "'x' is not a member's id: an id is a whole number from 1 on; nothing was done"),
     ],
 )
 def test_invalid_change_of_members_gives_an_error_of_one_line(cluster: FakeCluster, command: str, error: str):

@@ -352,18 +352,18 @@ def test_oldest_keys_are_forgotten_first(known):
 
 
 def test_members_are_offered_by_id_and_to_add_by_address(known):
-    assert offered(known, "member remove ") == offered(known, "remove ") == ["1", "2", "13"]
+    assert offered(known, "member remove ") == ["1", "2", "13"]
     assert offered(known, "TRANSFER 1") == ["1", "13"]
     learn(known, "MEMBER REMOVE 13", "OK")
     learn(known, "MEMBER REMOVE 2", None)  # it failed
     learn(known, "MEMBER ADD 4=h:4", "OK")
-    assert offered(known, "remove ") == ["1", "2", "4"]
-    assert offered(known, "add 1") == ["1=h:1", "13=h:13"], "who has been removed may be wanted back"
+    assert offered(known, "member remove ") == ["1", "2", "4"]
+    assert offered(known, "member add 1") == ["1=h:1", "13=h:13"], "who has been removed may be wanted back"
     learn(known, "MEMBERS", [ClusterMember(7, "h:7", is_learner=False, is_leader=True)])
-    assert offered(known, "remove ") == ["7"]
+    assert offered(known, "member remove ") == ["7"]
     learn(known, "STATUS", [NodeStatus(0, "h:7", "unreachable")])
-    assert offered(known, "remove ") == ["7"], "nobody has responded"
-    assert offered(known, "add 7") == ["7=h:7"]
+    assert offered(known, "member remove ") == ["7"], "nobody has responded"
+    assert offered(known, "member add 7") == ["7=h:7"]
 
 
 def test_several_pasted_lines_are_several_commands(terminal, its_cluster):

@@ -169,11 +169,11 @@ async def test_end_of_the_block_waits_for_writes_after_the_first_put(new_cluster
     await put
 
 
-async def test_cluster_with_an_older_member_is_refused_with_advice(cluster: FakeCluster) -> None:
+async def test_cluster_that_has_no_history_yet_refuses_calls_that_need_it(cluster: FakeCluster) -> None:
     async with AsyncClient(cluster.addresses, timeout=0.5) as client:
         with timeout_of(client):
             await client.set("key", "0")
-        with pytest.raises(NotApplied, match=r"older than raftkv 1\.2\.0, .*upgrade the cluster through") as refused:
+        with pytest.raises(NotApplied, match="the cluster does not serve this yet") as refused:
             await client.put("key", "1")
         assert refused.value.code == "FAILED_PRECONDITION"
     assert cluster.machine.get(b"key") == b"0"

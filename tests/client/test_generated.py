@@ -15,7 +15,7 @@ from tests.support.processes import ROOT
 
 PROGRAM = """
 import raftkv
-from raftkv.client import AsyncClient, Client
+from raftkv import AsyncClient, Client
 
 reveal_type(Client().lock("name").acquire(timeout=1))
 reveal_type(AsyncClient().lock("name").token)

@@ -79,10 +79,6 @@ def test_a_majority_decides_without_the_silent_member():
     assert limits(LARGE, LARGE, ..., in_force=LOWERED) == DEFAULTS
 
 
-def test_nothing_is_lowered_beside_a_member_of_an_earlier_release():
-    assert limits(SMALL, SMALL, None) == DEFAULTS
-    assert limits(SMALL, SMALL, SMALL, None) == DEFAULTS
-    assert limits(SMALL, SMALL, None, in_force=LOWERED) == LOWERED
 
 
 def test_a_limit_that_is_set_always_wins():

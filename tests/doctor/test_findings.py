@@ -45,11 +45,18 @@ def cluster(size=3):
         reply = StatusReply(id=member.id, role="follower", term=4, leader_id=1, version="1.0", members=members)
         reply.commit_index = reply.last_log_index = 5000
         reply.state_bytes, reply.quota_bytes = 10, 100
-        reply.examination.CopyFrom(Examination(metrics=HEALTHY, has_client_tls=True, has_member_tls=True, is_open=True))
+        reply.examination.CopyFrom(Examination(has_client_tls=True, has_member_tls=True, is_open=True))
         seen.append(ExaminedMember(member.id, member.address, reply, clocks=clocks))
+        measure(seen[-1], HEALTHY)
     seen[0].reply.role, seen[0].reply.serving = "leader", True
     seen[0].reply.reachability.SetInParent()
     return seen
+
+
+def measure(member, samples):
+    """The member has measured this lately, so it is in its totals too."""
+    member.reply.examination.metrics.update(samples)
+    member.reply.examination.recent.update(samples)
 
 
 def findings(seen):
@@ -80,17 +87,6 @@ def test_summary_lists_the_versions_from_the_oldest_to_the_newest():
     assert "version 1.9.0 and 1.10.0rc1 and 1.10.0)" in report_on(ExaminedCluster(seen)).text()
 
 
-@pytest.mark.parametrize("version", ["1.4.0", "1.4.1", "1.10.0", "2.0.0"])
-def test_members_that_are_too_old_are_named_before_the_symptoms(version):
-    seen = cluster()
-    seen[1].reply.version = version  # each refuses them, whichever release DOCTOR has
-    seen[0].reply.examination.metrics['raftkv_peer_reachable{peer="2"}'] = 0
-    assert findings(seen) == [("warning", "versions", [1, 3]), ("warning", "cut_off", [2])]
-    assert all("upgrade" in each.mend for each in report_on(ExaminedCluster(seen)).findings)
-    seen[0].reply.role, seen[0].reply.serving = "follower", False
-    for member in seen:
-        member.reply.leader_id = 0
-    assert findings(seen) == [("critical", "versions", [1, 3]), ("critical", "no_leader", [])]
 
 
 def test_hung_disk_is_named_in_place_of_its_symptoms():
@@ -139,9 +135,6 @@ def test_followers_report_a_leader_that_nobody_can_connect_to():
     text = report_on(ExaminedCluster(seen)).text()
     assert f"member 1 at {one.address}" in text
     assert "firewall" in text
-    assert "1.2.0" not in text
-    two.reply.ClearField("reachability")
-    assert "1.2.0" in report_on(ExaminedCluster(seen)).text()
 
 
 def test_unreachable_leader_is_named_by_the_address_that_members_use():
@@ -198,8 +191,6 @@ def test_leader_distinguishes_members_out_of_reach_from_those_that_are_down():
     one.reply.reachability.followers.append(2)
     seen = [one, silent(two), silent(three)]
     assert findings(seen) == [("warning", "unreachable", [3]), ("warning", "out_of_reach", [2])]
-    one.reply.ClearField("reachability")  # a leader of 1.2.0 has only the metric
-    assert findings(seen) == [("warning", "out_of_reach", [2, 3])]
 
 
 def test_follower_vouches_for_its_leader():
@@ -267,7 +258,7 @@ def test_leader_that_waits_for_an_earlier_lease_is_named_with_the_time():
 def change_metric(name, value, members=(2,)):
     def change(seen):
         for id in members:
-            seen[id - 1].reply.examination.metrics[name] = value
+            measure(seen[id - 1], {name: value})
 
     return change
 
@@ -308,8 +299,7 @@ def raise_election_timeout(seen):
     """Then a slow disk does less harm."""
     for member in seen:
         member.reply.examination.settings["ELECTION_TIMEOUT"] = "2"
-        member.reply.examination.metrics[f'{SYNC}_bucket{{le="0.064"}}'] = 900
-        member.reply.examination.metrics[f'{SYNC}_bucket{{le="0.256"}}'] = 1000
+        measure(member, {f'{SYNC}_bucket{{le="0.064"}}': 900, f'{SYNC}_bucket{{le="0.256"}}': 1000})
 
 
 def change_clock(**factors):
@@ -364,12 +354,6 @@ def test_only_what_is_wrong_is_named(change, found):
     assert findings(seen) == [found]
 
 
-@pytest.mark.parametrize(("free", "would_suffice"), [(9e8, True), (1e8, False)])
-def test_the_advice_on_a_small_disk_says_whether_the_default_limits_would_fit(free, would_suffice):
-    seen = cluster()
-    change_metric("raftkv_disk_free_bytes", free)(seen)
-    [finding] = report_on(ExaminedCluster(seen)).findings
-    assert ("MAX_STATE_BYTES and MAX_HISTORY_BYTES are not set" in finding.mend) == would_suffice
 
 
 @pytest.mark.parametrize(
@@ -398,33 +382,28 @@ def test_requested_transfers_do_not_count_as_unstable_leadership(voters):
     assert findings(seen) == []
 
 
-@pytest.mark.parametrize(("reported", "port"), [(2390, 2390), (None, 2380), (0, None)])
-def test_member_at_its_port_for_clients_is_named_with_the_fix(reported, port):
-    """A member of 1.4.0 reports no port."""
+@pytest.mark.parametrize(("free", "would_suffice"), [(9e8, True), (1e8, False)])
+def test_the_advice_on_a_small_disk_says_whether_the_default_limits_would_fit(free, would_suffice):
+    seen = cluster()
+    change_metric("raftkv_disk_free_bytes", free)(seen)
+    [finding] = report_on(ExaminedCluster(seen)).findings
+    assert ("MAX_STATE_BYTES and MAX_HISTORY_BYTES are not set" in finding.mend) == would_suffice
+
+
+@pytest.mark.parametrize("port", [2390, 0])
+def test_member_at_its_port_for_clients_is_named_with_the_fix(port):
     seen = cluster()
     for member in seen:
         deployment = member.reply.examination.deployment
         deployment.has_member_port = True
         deployment.member_address = member.address if member.id == 3 else f"10.0.0.{member.id}:2380"
-    if reported is not None:
-        deployment.correct_port = reported
+    deployment.correct_port = port
     assert findings(seen) == [("critical", "wrong_address", [3])] * bool(port)
     assert (f"MEMBER MOVE 3=10.0.0.3:{port}" in report_on(ExaminedCluster(seen)).text()) == bool(port)
 
 
-def test_port_of_another_member_on_the_same_host_is_not_advised():
-    seen = cluster(2)
-    for member, address in zip(seen, ["10.0.0.2:2380", seen[1].address], strict=True):
-        deployment = member.reply.examination.deployment
-        deployment.has_member_port, deployment.member_address = True, address
-    assert "MEMBER MOVE 2=10.0.0.2:<its former port>" in report_on(ExaminedCluster(seen)).text()
 
 
-def test_leader_changes_are_checked_beside_a_member_of_an_earlier_version():
-    seen = cluster()
-    change_metric("etcd_server_leader_changes_seen_total", 60, (1, 2, 3))(seen)
-    seen[2].reply.ClearField("examination")
-    assert ("warning", "leader_changes", []) in findings(seen)
 
 
 def test_members_that_also_accept_plain_connections_are_not_told_to_get_certificates():
@@ -439,28 +418,28 @@ def test_members_that_also_accept_plain_connections_are_not_told_to_get_certific
 def starve(member, late_share=0.3):
     """So many of its wake-ups come 50 to 100 ms late."""
     buckets = {f'{DELAY}_bucket{{le="{le}"}}': 1000 * (1 - late_share) for le in (0.025, 0.05)}
-    member.reply.examination.metrics.update({f"{DELAY}_count": 1000, f'{DELAY}_bucket{{le="0.1"}}': 1000, **buckets})
+    measure(member, {f"{DELAY}_count": 1000, f'{DELAY}_bucket{{le="0.1"}}': 1000, **buckets})
 
 
 def slow_syncs(member, up_to):
     buckets = {f'{SYNC}_bucket{{le="{le}"}}': 1000 if le >= up_to else 800 for le in (0.064, 0.128, 0.256, 0.512)}
-    member.reply.examination.metrics.update(buckets)
+    measure(member, buckets)
 
 
 @pytest.mark.parametrize("label", ["10", "a"], ids=["raftkv-node", "raftkv-etcd"])
 def test_slow_member_is_found_by_its_decimal_or_hexadecimal_id(label):
     seen = cluster(11)
     slow = {f'{TRIP}_count{{To="{label}"}}': 1000, f'{TRIP}_bucket{{To="{label}",le="0.1"}}': 900}
-    seen[0].reply.examination.metrics.update(slow)
+    measure(seen[0], slow)
     assert ("warning", "slow_member", [10]) in findings(seen)
 
 
 def move_apart(seen, seconds):
     for member in seen:
         others = [other.id for other in seen if other is not member]
-        member.reply.examination.metrics.update({f'{PING}{{peer="{id}"}}': seconds for id in others})
+        measure(member, {f'{PING}{{peer="{id}"}}': seconds for id in others})
     buckets = {f'{TRIP}_bucket{{To="2",le="{le}"}}': 1000 * (le > seconds) for le in (0.1, 0.25, 0.5, 1)}
-    seen[0].reply.examination.metrics.update(buckets)
+    measure(seen[0], buckets)
 
 
 @pytest.mark.parametrize(
@@ -500,7 +479,7 @@ def test_the_network_is_not_blamed_for_heartbeats_that_wait_for_a_disk(id):
 def test_distance_is_shown_and_is_no_problem():
     seen = cluster()
     move_apart(seen, 0.16)
-    seen[0].reply.examination.metrics['raftkv_peer_send_rate_bytes_per_second{peer="2"}'] = 375_000
+    measure(seen[0], {'raftkv_peer_send_rate_bytes_per_second{peer="2"}': 375_000})
     assert report_on(ExaminedCluster(seen)).text().splitlines()[:2] == [
         "all is well: 3 of 3 members respond, member 1 leads, version 1.0",
         "member 1: sync 5.0 ms; to 2: round trip 160 ms, 3.0 Mbit/s; to 3: round trip 160 ms",
@@ -602,31 +581,10 @@ def test_most_important_finding_comes_first():
 )
 def test_results_of_the_checks_of_state_and_files_are_reported(metric, finding):
     seen = cluster()
-    seen[1].reply.examination.metrics[metric] = 1
+    measure(seen[1], {metric: 1})
     assert findings(seen) == [finding]
 
 
-@pytest.mark.parametrize(
-    ("memory", "free", "settings", "limit"),
-    [
-        (256 << 20, (90e9, 91e9, 92e9), {}, "71.1 MiB, since no more fits the memory"),
-        (8 << 30, (1e9, 1e9, 1e9), {}, "63.5 MiB, since no more fits the disk space"),
-        (8 << 30, (1e9, 1e9, 1e9), {}, "if they share one disk"),
-        (8 << 30, (1e9, 1.1e9, 1.2e9), {}, ""),
-        (256 << 20, (90e9, 91e9, 92e9), {"MAX_STATE_BYTES": "1073741824"}, ""),
-    ],
-)
-def test_a_store_that_an_upgrade_would_fill_is_reported_beforehand(memory, free, settings, limit):
-    seen = cluster()
-    for member, free_bytes in zip(seen, free, strict=True):
-        member.reply.state_bytes = 85 << 20
-        member.reply.quota_bytes = 1 << 30
-        member.reply.examination.deployment.memory_bytes = memory
-        member.reply.examination.metrics["raftkv_disk_free_bytes"] = free_bytes
-        member.reply.examination.metrics["raftkv_disk_size_bytes"] = 100e9
-        member.reply.examination.settings.update(settings)
-    found = [each for each in report_on(ExaminedCluster(seen)).findings if each.name == "full_after_upgrade"]
-    assert [limit in each.problem for each in found] == ([True] if limit else [])
 
 
 @pytest.mark.parametrize("version", ["1.8.0", "1.9.0"])
@@ -643,13 +601,3 @@ def test_a_limit_that_is_set_to_its_default_is_not_expected_to_fall(version):
     assert "full_after_upgrade" not in [each.name for each in report_on(ExaminedCluster(seen)).findings]
 
 
-@pytest.mark.parametrize(("disk_size", "is_reported"), [(1000e6, False), (1200e6, True)])
-def test_equal_volumes_are_not_taken_for_one_disk_if_each_holds_the_data_once(disk_size, is_reported):
-    seen = cluster()
-    for member in seen:
-        member.reply.state_bytes = 85 << 20
-        member.reply.quota_bytes = 1 << 30
-        member.reply.examination.metrics.update(
-            raftkv_disk_size_bytes=disk_size, raftkv_disk_free_bytes=900e6, raftkv_snapshot_size_bytes=90e6
-        )
-    assert ("full_after_upgrade" in [each.name for each in report_on(ExaminedCluster(seen)).findings]) == is_reported

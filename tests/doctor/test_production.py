@@ -65,12 +65,11 @@ def test_one_fault_is_named_and_the_plain_command_ignores_it(field, value, findi
     assert not report_on(ExaminedCluster(members)).has_failed
 
 
-def test_old_member_unlimited_store_and_small_disk_do_not_pass():
+def test_unlimited_store_and_small_disk_do_not_pass():
     members = deployed()
     members[0].reply.quota_bytes = 0
-    members[1].reply.examination.ClearField("deployment")
     members[2].reply.examination.metrics["raftkv_disk_size_bytes"] = 1e9
-    assert outcome(members) == ([("not_checked", 2), ("no_state_limit",), ("small_disk", 3)], True)
+    assert outcome(members) == ([("no_state_limit",), ("small_disk", 3)], True)
 
 
 @pytest.mark.parametrize("memory", [MIN_MEMORY, 4 << 30, 256 << 30])

@@ -39,12 +39,10 @@ def test_a_recent_fault_is_reported_whatever_the_totals_are(name):
 
 
 @pytest.mark.parametrize("name", FAULTS)
-def test_a_fault_that_has_ended_is_reported_only_for_a_member_without_recent_figures(name):
+def test_a_fault_that_has_ended_is_not_reported(name):
     seen = old_cluster()
     seen[0].reply.examination.metrics.update(FAULTS[name])
     assert names(seen) == []
-    seen[0].reply.examination.ClearField("recent")
-    assert names(seen) == [name]
 
 
 @pytest.mark.parametrize(

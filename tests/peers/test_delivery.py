@@ -121,5 +121,3 @@ def test_reply_has_the_earlier_stalls_and_a_long_apply(is_busy):
     assert reply_from_wire(wire.AppendEntriesReply.FromString(data), 2, 1) == reply
 
 
-def test_follower_that_cannot_report_a_long_apply_counts_as_busy():
-    assert reply_from_wire(wire.AppendEntriesReply(term=1, success=True), 2, 1).is_busy

@@ -25,7 +25,6 @@ class Members:
         self.term = 1
         self.revision = 1
         self.commit_s = 0.005
-        self.pings_have_status = True
         """False for nodes up to 1.5.0."""
         self.changes = {}
         """Key -> the revisions at which it was written."""
@@ -175,7 +174,7 @@ class Member:
     def _serve_call(self, stream, request):
         if request.call == PING:
             stream.respond(
-                wire.ClientReply(id=request.id, status=self.status() if self.cluster.pings_have_status else None)
+                wire.ClientReply(id=request.id, status=self.status())
             )
         elif self.leader_id != self.id:
             code = StatusCode.FAILED_PRECONDITION.value[0]

@@ -37,13 +37,6 @@ def test_no_call_fails_no_lease_is_lost_and_watches_resume(route, fault, victim,
         check_work_goes_on(process, 2)
 
 
-@pytest.mark.parametrize("fault", [Member.kill, Member.freeze])
-def test_clients_find_the_next_leader_behind_a_proxy_if_pings_have_no_status(fault):
-    with simulated_process("grpc-proxy") as process:
-        process.members.pings_have_status = False
-        process.start_clients(CLIENTS)
-        fault(process.members[1])
-        check_work_goes_on(process, 15)
 
 
 @pytest.mark.parametrize("route", ROUTES)

@@ -134,13 +134,13 @@ def test_error_says_that_a_transaction_was_applied_but_its_reads_are_lost(cluste
     assert cluster.machine.get(b"b") == b"2"
 
 
-def test_cluster_with_members_of_an_earlier_version_refuses_transactions():
+def test_cluster_that_has_no_history_yet_refuses_transactions():
     with FakeCluster() as cluster, Client(cluster.addresses, timeout=0.5) as client:
         for name, request in (
             ("transact", rpc.TxnRequest(success=[put(b"a", b"1")])),
             ("range", rpc.RangeRequest(key=b"a")),
         ):
-            error = times_out(partial(caller(client), name, request), "upgrade the cluster through that release")
+            error = times_out(partial(caller(client), name, request), "the cluster does not serve this yet")
             assert error.code == "FAILED_PRECONDITION"
         with timeout_of(client):
             client.set("a", "2")
