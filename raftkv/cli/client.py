@@ -24,6 +24,7 @@ from raftkv.cli.arguments import (
     access_in,
     add_access,
     add_ssh,
+    path,
     program_name,
     seconds,
     version,
@@ -32,7 +33,7 @@ from raftkv.cli.commands.options import is_option
 from raftkv.cli.commands.programs import Terminated, caught, disable_fork_handlers, interruptible
 from raftkv.cli.commands.users import ask_password
 from raftkv.cli.program import Failed
-from raftkv.cli.responses import Value
+from raftkv.cli.responses import Value, notify
 from raftkv.cli.shell.command_line import HELP, is_address, may_be_address, split_freely, split_literally
 from raftkv.cli.shell.command_table import (
     ParsedCommand,
@@ -47,7 +48,7 @@ from raftkv.cli.shell.command_table import (
 )
 from raftkv.cli.shell.runner import Shell
 from raftkv.cli.startup import INTERRUPTED, give_up_output, leave_ctrl_c
-from raftkv.cli.streams import is_terminal, read_typed_line
+from raftkv.cli.streams import has_all_arrived, is_terminal, read_typed_line
 from raftkv.client import arguments as client_arguments
 from raftkv.client.access.profile import choose_target
 from raftkv.client.client import Client, Error, NodeStatus
@@ -88,7 +89,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         with _route(program, arguments), closing(shell):
             if arguments.commands:
                 lines = (words.to_text(os.fsencode(command)) for command in arguments.commands)
-                _run_lines(shell, lines, arguments.stop_at_error)
+                if _run_lines(shell, lines, arguments.keep_going):
+                    _report_stop(program, _count_commands(lines))
                 if shell.status and (hint := syntax_advice(argv)):
                     print(f"{program}: {hint}", file=sys.stderr)
                 elif shell.status and any(map(_lacks_quotes, arguments.commands, arguments.commands[1:])):
@@ -100,7 +102,7 @@ def main(argv: Sequence[str] | None = None) -> int:
             elif is_terminal(sys.stdin) and is_terminal(sys.stdout):
                 _run_prompt(shell, arguments.timeout)
             else:
-                _run_lines(shell, _lines_of(sys.stdin, program), arguments.stop_at_error, program_input=DEVNULL)
+                _run_input(shell, program, arguments)
     except KeyboardInterrupt as interruption:
         return interruption.args[0] if interruption.args else INTERRUPTED
     except (Failed, WrongUsage) as error:
@@ -156,7 +158,11 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
         metavar="COMMAND",
         help="run these commands in order, then exit; may be given several times",
     )
-    parser.add_argument("--stop-at-error", action="store_true", help="run no more commands after one has failed")
+    after_error = parser.add_mutually_exclusive_group()
+    after_error.add_argument(
+        "--keep-going", action="store_true", help="run the remaining commands of a script after one has failed"
+    )
+    after_error.add_argument("--stop-at-error", action="store_true", help="end a script at its first failure (default)")
     parser.add_argument("--json", action="store_true", help="print one JSON object for each response")
     parser.add_argument(
         "--timeout", type=seconds, default=10.0, metavar="SECONDS", help="timeout for each command (default: 10)"
@@ -171,8 +177,9 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--version", action="version", version=version())
     add_access(parser)
     add_ssh(parser)
-    # --s abbreviates --stop-at-error, as it did before --ssh made it ambiguous.
+    # These abbreviations keep the meaning that they had before --ssh and --keep-going made them ambiguous.
     parser.add_argument("--s", dest="stop_at_error", action="store_true", help=argparse.SUPPRESS)
+    parser.add_argument("--k", "--ke", dest="key", type=path, help=argparse.SUPPRESS)
     options, command = _split(parser, argv)
     arguments, unexpected = parser.parse_known_args(options)
     if command:
@@ -238,11 +245,47 @@ def _password_of(user: str) -> str:
 # ---- commands from a script ------------------------------------------------------------------------------------------
 
 
-def _run_lines(shell: Shell, lines: Iterable[str], stops_at_error: bool, program_input: int | None = None) -> None:
+def _run_input(shell: Shell, program: str, arguments: argparse.Namespace) -> None:
+    """Run the commands of standard input, without a prompt."""
+    lines = _lines_of(sys.stdin, program)
+    is_typed = is_terminal(sys.stdin)  # as in `raftkv | tee log`, where a typo should not end the session
+    if _run_lines(shell, lines, arguments.keep_going or (is_typed and not arguments.stop_at_error), DEVNULL):
+        # Reading on could block for ever, since the writer may be waiting for this program to end.
+        _report_stop(program, _count_commands(lines) if has_all_arrived(sys.stdin) else None)
+
+
+def _run_lines(shell: Shell, lines: Iterator[str], keep_going: bool, program_input: int | None = None) -> bool:
+    """Run the lines up to EXIT. Returns True if a failure has ended the run; `lines` then has the remaining ones."""
     for line in lines:
         request = shell.run(line, program_input=program_input)
-        if (request is not None and request.command.name == "EXIT") or (stops_at_error and shell.status):
-            return
+        if request is not None and request.command.name == "EXIT":
+            break
+        if shell.status and not keep_going:
+            return True
+    return False
+
+
+def _count_commands(lines: Iterable[str]) -> int:
+    """Count the lines before EXIT, except blank lines and comments."""
+    count = 0
+    for line in lines:
+        with suppress(words.UsageError):
+            if (request := parse(line)) is None:
+                continue
+            if request.command.name == "EXIT":
+                break
+        count += 1
+    return count
+
+
+def _report_stop(program: str, not_run: int | None) -> None:
+    """Say how many commands were not run after a failure. None means that the number is not known."""
+    if not_run is None:
+        commands = "any further commands were"
+    else:
+        commands = "1 command was" if not_run == 1 else f"{not_run} commands were"
+    if not_run != 0:
+        notify(f"{program}: stopped at the first failure, so {commands} not run; --keep-going would continue")
 
 
 def _lines_of(source: TextIO, program: str) -> Iterator[str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import io
 import os
+import stat
 import sys
 import time
 
@@ -41,6 +42,22 @@ def is_terminal(stream: TextIO) -> bool:
         except OSError:  # IDLE's streams have no descriptor
             return True
     return stream.isatty()
+
+
+def has_all_arrived(source: TextIO) -> bool:
+    """Whether the input can be read to its end without waiting: it is a file, or a pipe whose writer has closed it."""
+    import select
+
+    try:
+        if stat.S_ISREG(os.fstat(source.fileno()).st_mode):
+            return True
+    except io.UnsupportedOperation:  # it has no descriptor
+        return source.seekable()
+    if not hasattr(select, "poll"):  # on Windows
+        return False
+    ends = select.poll()
+    ends.register(source.fileno(), select.POLLIN)
+    return any(events & select.POLLHUP for _, events in ends.poll(0))
 
 
 def enable_escape_sequences(terminal: TextIO) -> None:

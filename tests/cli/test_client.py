@@ -116,14 +116,35 @@ def test_comment_lines_are_ignored(cluster, line_end):
     assert (done.status, done.out, done.errors) == (0, b"OK\na # b\n", b"")
 
 
-def test_stop_at_error_runs_nothing_after_the_first_failure(cluster):
-    lines = ["SET a 1", "DEL missing", "FROBNICATE", "SET b 2"]
+@pytest.mark.parametrize("options", [[], ["--stop-at-error"]])
+def test_script_runs_nothing_after_the_first_failure(cluster, options):
+    lines = ["SET a 1", "DEL missing", "FROBNICATE", "SET b 2", "# a comment", "", "NONSENSE", "EXIT", "SET c 3"]
     for done in (
-        run(*cluster.addresses, "--stop-at-error", stdin="\n".join(lines).encode()),
-        run(*cluster.addresses, "--stop-at-error", "-c", *lines),
+        run(*cluster.addresses, *options, stdin="\n".join(lines).encode()),
+        run(*cluster.addresses, *options, "-c", *lines),
     ):
         assert (done.status, [line[:5] for line in done.out.splitlines()]) == (1, [b"OK", b"0", b"ERROR"])
+        assert b"so 2 commands were not run; --keep-going" in done.errors
     assert run(*cluster.addresses, "KEYS").out == b"a\n"
+
+
+@pytest.mark.parametrize(("is_closed", "not_run"), [(True, "1 command was"), (False, "any further commands were")])
+def test_script_stops_without_waiting_for_the_writer_of_its_pipe(cluster, monkeypatch, capsys, is_closed, not_run):
+    reader, writer = os.pipe()
+    with open(reader, encoding="utf-8") as commands, open(writer, "wb", buffering=0) as pipe:
+        pipe.write(b"NONSENSE\nSET a 1\n")
+        if is_closed:
+            pipe.close()
+        monkeypatch.setattr(sys, "stdin", commands)
+        assert main(cluster.addresses) == 1
+    assert f"so {not_run} not run" in capsys.readouterr().err
+    assert run(*cluster.addresses, "KEYS").out == b""
+
+
+def test_typo_does_not_end_a_typed_session_whose_output_is_piped(cluster, monkeypatch):
+    monkeypatch.setattr("raftkv.cli.client.is_terminal", lambda stream: stream is sys.stdin)
+    done = run(*cluster.addresses, stdin=b"NONSENSE\nSET a 1\n")
+    assert (done.status, done.out.splitlines()[1:]) == (1, [b"OK"])
 
 
 def test_help_after_a_command_describes_it(cluster):
@@ -207,10 +228,18 @@ def test_status_prints_one_line_for_each_member(cluster: FakeCluster):
 def test_status_gives_the_reason_why_members_are_unreachable():
     with FakeCluster(users=FakeUsers(alice="secret")) as cluster:
         done = run(*cluster.addresses, "-c", "STATUS")
-    assert done.status == 0
+    assert done.status == 1
     assert done.out.count(b"unreachable") == 3
     assert done.errors.startswith(b"(unreachable: user name is empty; authentication is on: give a name and a password")
     assert done.errors.count(b"user name is empty") == 1
+
+
+def test_status_fails_only_if_no_member_responds(cluster: FakeCluster):
+    for id, status in (3, 0), (2, 0), (1, 1):
+        cluster.members[id].kill()
+        done = run(*cluster.addresses, "--json", "STATUS")
+        assert done.status == status
+        assert [row["role"] for row in json.loads(done.out)["value"]].count("unreachable") == 4 - id
 
 
 def test_help_names_every_command(commands: Callable[..., str]):
@@ -280,7 +309,7 @@ def test_json_distinguishes_failure_from_unknown_outcome(cluster: FakeCluster):
     assert (unknown["ok"], unknown["outcome"]) == (False, "unknown")
     assert unknown["code"] in ("UNAVAILABLE", "DEADLINE_EXCEEDED"), "the time may end during an attempt or after it"
     assert "may have been applied" in unknown["error"]
-    definite = json_replies(free_addresses(1)[0], "--timeout", "0.3", "-c", "SET k v", "-c", "GET k", "-c", "BAD")
+    definite = json_replies(free_addresses(1)[0], "--timeout", "0.3", "--keep-going", "-c", "SET k v", "GET k", "BAD")
     assert [(reply["ok"], reply["code"], reply["outcome"]) for reply in definite] == [
         (False, "UNAVAILABLE", "not_applied"),
         (False, "UNAVAILABLE", "not_applied"),
@@ -306,8 +335,8 @@ def test_addresses_may_follow_the_commands(cluster: FakeCluster):
     assert first.out.decode().count('"ok": true') == 2
 
 
-def test_failed_command_does_not_stop_the_others(cluster: FakeCluster):
-    done = run(*cluster.addresses, "-c", "SET k 1", "-c", "NONSENSE", "-c", "GET k")
+def test_keep_going_runs_the_commands_after_a_failed_one(cluster: FakeCluster):
+    done = run(*cluster.addresses, "--keep-going", "-c", "SET k 1", "-c", "NONSENSE", "-c", "GET k")
     assert done.status == 1
     assert done.out.decode().splitlines() == [
         "OK",
@@ -320,21 +349,21 @@ def test_command_in_several_words_after_option_c_gets_advice(cluster: FakeCluste
     done = run(*cluster.addresses, "-c", "GET", "k")
     assert done.status == 1
     assert done.errors.endswith(b"after -c, put each whole command in quotes: -c 'GET key'\n")
-    assert run(*cluster.addresses, "-c", "BACKUP", "GET k").errors == b""
+    assert run(*cluster.addresses, "--keep-going", "-c", "BACKUP", "GET k").errors == b""
 
 
 @pytest.mark.parametrize("end", ["", "EXIT\n", "GET k\n"])
 def test_exit_status_tells_of_an_earlier_failure(cluster, end: str):
     lines = f"NONSENSE\n{end}"
-    assert run(*cluster.addresses, stdin=lines.encode()).status == 1
-    assert run(*cluster.addresses, "-c", *lines.splitlines()).status == 1
+    assert run(*cluster.addresses, "--keep-going", stdin=lines.encode()).status == 1
+    assert run(*cluster.addresses, "--keep-going", "-c", *lines.splitlines()).status == 1
 
 
 @pytest.mark.parametrize(("slow", "is_noted"), [(0.1, True), (1.0, False)])
 def test_error_without_a_server_says_that_nothing_was_applied(monkeypatch, slow: float, is_noted: bool):
     monkeypatch.setattr(shell, "_SLOW_S", slow)
     [address] = free_addresses(1)
-    done = run(address, "--timeout", "0.3", "-c", "SET k 1", "SET k 2")
+    done = run(address, "--timeout", "0.3", "--keep-going", "-c", "SET k 1", "SET k 2")
     assert done.status == 1
     note = f"(nothing responds at {address} yet; the client goes on trying)\n"
     assert done.errors.decode() == (note if is_noted else "")

@@ -196,7 +196,7 @@ def test_the_client_program_responds_to_piped_lines_in_order(cluster: Cluster) -
 
 def test_the_client_program_responds_in_json(cluster: Cluster) -> None:
     commands = ["SET json:k v", "GET json:k", "GET json:none", "DEL json:k", "KEYS json:", "FLY", "STATUS"]
-    done = client_program(cluster, "--json", *(word for command in commands for word in ("-c", command)))
+    done = client_program(cluster, "--json", "--keep-going", *(word for each in commands for word in ("-c", each)))
     replies = [json.loads(line) for line in done.stdout.splitlines()]
     assert done.status == 1, "one of them could not be parsed"
     assert [reply.get("value") for reply in replies[:5]] == ["OK", "v", None, 1, []]

@@ -19,7 +19,7 @@ from raftkv.cli.words import UsageError
 from raftkv.client.url import is_url
 
 HELP: Final = ["--help"], ["-h"]
-_SWITCHES: Final = ("--json", "--stop-at-error", "--ssh", "--help", "--version")
+_SWITCHES: Final = ("--json", "--keep-going", "--stop-at-error", "--ssh", "--help", "--version")
 _OPTIONS_WITH_VALUES: Final = (
     "--timeout",
     "--log-level",
@@ -180,4 +180,6 @@ def _is_clients(word: str) -> bool:
 
 
 def _abbreviates(word: str, options: Collection[str]) -> bool:
+    if not word.startswith("--keep-"):  # a shorter word means --key, or BACKUP's --keep
+        options = [option for option in options if option != "--keep-going"]
     return len(word) > len("--") and any(option.startswith(word) for option in options)

@@ -102,7 +102,7 @@ class Shell:
                     self._show(value)
                 else:
                     self._printer.value(value)
-                    if isinstance(value, Report) and value.has_failed:
+                    if _reports_failure(name, value):
                         self.status = 1
                     self._note(name, note(line, request, value))
         except Error as error:
@@ -306,6 +306,14 @@ class _WaitNotice:
 
     def close(self) -> None:
         self._line.close()
+
+
+def _reports_failure(command: str, value: Any) -> bool:
+    """Whether a command has failed although it has a response to show: DOCTOR has found a problem, or no member has
+    responded to STATUS."""
+    if command == "STATUS":
+        return all(row.role == "unreachable" and not row.awaits_users for row in value)
+    return isinstance(value, Report) and value.has_failed
 
 
 def _describe_wait(rows: list[NodeStatus], reason: str, only_removed: str = "") -> str:

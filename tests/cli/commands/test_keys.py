@@ -74,7 +74,7 @@ def test_shown_lines_with_control_characters_never_run(run, say, client, end):
     assert [line.split()[0] for line in lines.splitlines()] == ["SET", "SET", "DEL", "SET"]
     assert all(line.isprintable() for line in lines.splitlines())
     before = client.range()
-    replies = run(stdin=lines.encode()).out.splitlines()
+    replies = run("--keep-going", stdin=lines.encode()).out.splitlines()
     assert [reply.startswith(b"ERROR INVALID_ARGUMENT: expected ") for reply in replies] == [True] * 4
     assert client.range() == before
 

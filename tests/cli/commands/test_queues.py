@@ -202,7 +202,7 @@ def test_user_sees_and_retries_only_what_its_rights_allow():
             root.users.allow("some", "read", prefix=prefix)
         root.users.grant("bob", "some")
         lines = "QUEUES", "QUEUES hidden", "FAILED work", "RETRY seen a", "RETRY hidden --all"
-        done = run_main(main, cluster.nodes[0].address, "--user", "bob", "--password", "secret", "-c", *lines)
+        done = run_main(main, cluster.nodes[0].address, "--user", "bob:secret", "--keep-going", "-c", *lines)
         seen, work, *refusals = done.out.decode().splitlines()
         assert seen == "seen waiting 0 running 0 delayed 0 failed 1"
         assert work == "work waiting 0 running 0 delayed 1 failed 0"

@@ -180,7 +180,7 @@ def test_commands_of_the_program_manage_users(cluster):
         "ROLE REMOVE reader": "OK",
     }
     options = "--cacert", cluster.ca, "--user", "root:root"
-    done = run_main(main, *cluster.addresses, *options, "-c", *replies)
+    done = run_main(main, *cluster.addresses, *options, "--keep-going", "-c", *replies)
     assert done.out.decode() == "".join(f"{reply}\n" for reply in replies.values())
 
 
@@ -188,7 +188,7 @@ def test_commands_of_the_program_manage_users(cluster):
 def test_role_command_refuses_two_ends(cluster, action):
     options = "--cacert", cluster.ca, "--user", "root:root"
     lines = [f"ROLE {action} a/ z --prefix", f"ROLE {action} a/ z --from-key", f"ROLE {action} a/ --prefix --from-key"]
-    done = run_main(main, *cluster.addresses, *options, "-c", *lines)
+    done = run_main(main, *cluster.addresses, *options, "--keep-going", "-c", *lines)
     refusal = "ERROR INVALID_ARGUMENT: give only one of end, --prefix and --from-key; nothing was done\n"
     assert done.out.decode() == refusal * 3
     assert cluster.client().users.roles()["everything"] == [Permission("readwrite", b"\0", b"\0")]

@@ -399,7 +399,7 @@ def test_interactive_client_needs_nothing_that_windows_lacks(addresses):
     program = """
         from raftkv.cli.client import main
         commands = ["SET windows 11", "GET windows", "PUT windows 12 --ttl 60", "TOP --once", "DOCTOR"]
-        main([*sys.argv[2:], *(word for command in [*commands, "LOCK windows -- true"] for word in ("-c", command))])
+        main([*sys.argv[2:], "--keep-going", "-c", *commands, "LOCK windows -- true"])
     """
     lines = run(addresses, WINDOWS, program, warnings="cannot start true: on Windows").splitlines()
     assert lines[:2] == ["OK", "11"]

@@ -32,7 +32,8 @@ def code_of(call, request):
 def test_client_follows_the_leader_and_nodes_log_each_rpc(new_lab):
     lab = new_lab()
     lab.start_with_fixed_leader()
-    done = lab.commands(lab[2], "GET k", "SET k grün # and  blue", "GET k", "SET k ''", "GET k", "DEL k", "STATUS")
+    commands = "GET k", "SET k grün # and  blue", "GET k", "SET k ''", "GET k", "DEL k", "STATUS"
+    done = lab.commands(lab[2], *commands, "--keep-going")
     lines = done.stdout.splitlines()
     assert lines[:5] == ["(nil)", "OK", "grün # and  blue", "OK", ""]
     assert lines[5].startswith("ERROR UNIMPLEMENTED: lab nodes serve only")
