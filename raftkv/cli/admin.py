@@ -16,7 +16,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftkv.cli import id_exchange
 from raftkv.cli.arguments import (
@@ -46,6 +46,7 @@ from raftkv.cli.restore import (
     new_cluster_id,
     opened_storage,
     read_survivor,
+    unused_revision,
 )
 from raftkv.cli.tools import TOOLS
 from raftkv.peers.belonging.lineage import Lineage, lineage_of
@@ -60,11 +61,22 @@ from raftkv.state.machine import FrozenState
 CONFIRMATION: Final = "--accept-that-acknowledged-writes-may-be-lost"
 _SAME_REVISIONS: Final = (
     "warning: if the old cluster had later writes, their revisions are used twice, so watches may miss changes and "
-    "tokens of locks go back; to prevent that, use `raftkv recover`, or begin again with --bump-revision 1000000000"
+    "tokens of locks go back; to prevent that, begin again with --bump-revision 1000000000"
 )
 _MAX_BUMP: Final = 10**16 - 1
 """The largest --bump-revision. It is above the revisions that `raftkv recover` sets, and small enough that revisions
 fit into 64 bits after hundreds of restores."""
+
+
+class _NewCluster(NamedTuple):
+    """What the restores of all members must agree on."""
+
+    id: bytes
+    bump: int
+    """The number that is added to the revision."""
+
+    def options(self) -> list[str]:
+        return ["--cluster-id", self.id.hex(), "--bump-revision", str(self.bump)]
 
 
 def main(argv: Sequence[str] | None = None, program: str = "raftkv") -> int:
@@ -121,10 +133,12 @@ def _parser(program: str, is_named: bool) -> argparse.ArgumentParser:
         "--together",
         action="store_true",
         help="restore all members at the same time, and let them agree on a cluster id; the member with the lowest id "
-        "listens at its address, and sends the id to the others",
+        "listens at its address, and sends the id and the bump of the revision to the others",
     )
     source.add_argument(
-        "--cluster-id", type=_cluster_id, help="the cluster id that was printed when the first member was restored"
+        "--cluster-id",
+        type=_cluster_id,
+        help="the cluster id that was printed when the first member was restored; give the printed bump too",
     )
     restore.add_argument("--data-dir", type=path, help="the directory to create (default: data/node-<id>)")
     etcd = restore.add_argument_group(
@@ -151,10 +165,9 @@ def _parser(program: str, is_named: bool) -> argparse.ArgumentParser:
         command.add_argument(
             "--bump-revision",
             type=whole_number(0, _MAX_BUMP),
-            default=0,
             metavar="N",
-            help="add N to the revision, so that no revision or lock token is used twice; N must exceed the number of "
-            "lost changes (default: 0)",
+            help="add N to the revision, and drop the history. By default, N is so large that no revision or lock "
+            "token is used twice; for data in etcd's format it is 0, which keeps the revision and the history",
         )
     move = add_command("set-addresses")
     move.add_argument("directory", type=path, metavar="DIR", help="the member's data directory")
@@ -207,24 +220,22 @@ def _restore(arguments: argparse.Namespace) -> list[str]:
     directory = str(arguments.data_dir or default_directory(member))
     files = _files_for_etcd(directory) if is_named else directory
     check_directory(files)
-    found, state, cluster_id = _make_member(arguments, members, files)
+    found, new = _make_member(arguments, members, files)
     lines = [
-        f"restored {_describe(found, state)}, into {directory}",
-        f"it belongs to member {member} of the new cluster {cluster_id.hex()}",
+        f"restored {_describe(found, bumped(found.state, new.bump))}, into {directory}",
+        f"it belongs to member {member} of the new cluster {new.id.hex()}",
         *notes_on(lineage_of(found.configuration, members, None, arguments.replaces_original)),
-        *([] if arguments.bump_revision else [_SAME_REVISIONS]),
+        *([] if new.bump else [_SAME_REVISIONS]),
     ]
     others = [other for other in sorted(members) if other != member]
     is_first = others and arguments.cluster_id is None and not arguments.together
     if is_named:
-        lines += [f"now the same for the other members, with --cluster-id {cluster_id.hex()}"] if is_first else []
+        lines += [f"now the same for the other members, with {' '.join(new.options())}"] if is_first else []
         return [*lines, "when all are restored, start raftkv-etcd with etcd's command line"]
     if is_first:
         lines += ["now the same for the other members, each on its machine, with a copy of the backup:"]
         for other in others:
-            words = [str(arguments.backup), str(other), *arguments.addresses, "--cluster-id", cluster_id.hex()]
-            if arguments.bump_revision:
-                words += ["--bump-revision", str(arguments.bump_revision)]
+            words = [str(arguments.backup), str(other), *arguments.addresses, *new.options()]
             if arguments.replaces_original:
                 words += ["--replaces-original"]
             if arguments.data_dir:
@@ -253,10 +264,9 @@ def _files_for_etcd(path: str) -> str:
 
 def _make_member(
     arguments: argparse.Namespace, members: Mapping[int, str], directory: str
-) -> tuple[Backup, FrozenState, bytes]:
-    """Read the backup, and write the member's directory. Returns the backup, the written state and the cluster's id."""
+) -> tuple[Backup, _NewCluster]:
+    """Read the backup, and write the member's directory."""
     member = arguments.id
-    bump = arguments.bump_revision
     first, *others = sorted(members)
     with ExitStack() as opened:
         line = opened.enter_context(closing(TransientLine(sys.stderr)))
@@ -273,30 +283,42 @@ def _make_member(
         if warning := memory_warning(str(arguments.backup)):
             say(f"warning: {warning}")
         found = read_source(str(arguments.backup), progress)
-        # All members need the same bump. It is part of the checksum in the cluster's id, so a different bump is
-        # refused.
-        fingerprint = found.fingerprint + (b"+%d " % bump if bump else b"")
-        state = bumped(found.state, bump)
         lineage = lineage_of(found.configuration, members, None, arguments.replaces_original)
 
-        def write(cluster_id: bytes) -> None:
+        def write(cluster_id: bytes | None, default_bump: int) -> _NewCluster:
+            bump = default_bump if arguments.bump_revision is None else arguments.bump_revision
+            # All members need the same bump. It is part of the checksum in the cluster's id, so another is refused.
+            fingerprint = found.fingerprint + (b"+%d " % bump if bump else b"")
+            state = bumped(found.state, bump)
+            cluster_id = cluster_id or new_cluster_id(fingerprint, members, state.cluster_id, lineage.is_copy)
             check_cluster_id(cluster_id, fingerprint, members)
             make_directory(directory, state, state.applied_term, member, members, cluster_id, lineage, progress)
+            return _NewCluster(cluster_id, bump)
 
         if arguments.together and member != first:
             say(f"waits until you run this command for member {first} too, at {members[first]}")
-            cluster_id = id_exchange.fetch(members[first], member, write)
+            new = id_exchange.fetch(members[first], member, write)
+        elif found.is_from_etcd:  # as with etcdutl, the revision is raised only on request
+            new = write(arguments.cluster_id, 0)
+        elif arguments.cluster_id and arguments.bump_revision is None:
+            raise WrongUsage(
+                "--cluster-id needs --bump-revision too: give the number that the first member's restore has printed, "
+                "or 0 if it has printed none"
+            )
         else:
-            new_id = new_cluster_id(fingerprint, members, state.cluster_id, lineage.is_copy)
-            write(cluster_id := arguments.cluster_id or new_id)
+            new = write(arguments.cluster_id, _default_bump(found.state))
         for warning in found.warnings:
             say(f"warning: {warning}")
         if listener is not None:
-            instead = f"--cluster-id {cluster_id.hex()}"
+            instead = " ".join(new.options())
             say(f"member {member} is restored, and waits until you restore the others too (or give them {instead})")
-            if missing := id_exchange.hand_out(listener, cluster_id, others):
+            if missing := id_exchange.hand_out(listener, new.id, new.bump, others):
                 raise Failed(f"member {missing[0]} has not fetched the cluster id; restore it with {instead} instead")
-    return found, state, cluster_id
+    return found, new
+
+
+def _default_bump(state: FrozenState) -> int:
+    return unused_revision(state.revision) - state.revision
 
 
 def _describe(found: Backup, state: FrozenState) -> str:
@@ -341,14 +363,14 @@ def _force_new_cluster(arguments: argparse.Namespace) -> list[str]:
         raise Failed(f"{_what_may_be_lost(old, survivor)}. To go ahead, add {CONFIRMATION}")
     lineage = lineage_of(survivor.configuration, members, survivor.identity, arguments.replaces_original)
     cluster_id = new_cluster_id(b"", members, survivor.state.cluster_id, lineage.is_copy)
-    state = bumped(survivor.state, arguments.bump_revision)
-    make_directory(new, state, survivor.term, member, members, cluster_id, lineage)
+    bump = _default_bump(survivor.state) if arguments.bump_revision is None else arguments.bump_revision
+    make_directory(new, bumped(survivor.state, bump), survivor.term, member, members, cluster_id, lineage)
     keys = shown_keys(len(survivor.state.records))
     return [
         f"made a new cluster {cluster_id.hex()} of member {member} alone, with {keys}, in {new}",
         f"{old} is unchanged; do not start a node on it, or any other member of the old cluster",
         *notes_on(lineage),
-        *([] if arguments.bump_revision else [_SAME_REVISIONS]),
+        *([] if bump else [_SAME_REVISIONS]),
         "start the new one with",
         f"  {_start(member, [f'{member}={address}'], new)}",
         'then restart your programs, and add the other members, as "Loss of a majority" in the manual says',

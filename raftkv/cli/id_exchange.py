@@ -1,8 +1,8 @@
-"""Passes the id of a restored cluster from the restore of its first member to those of the others (--together).
+"""Passes a restored cluster's id and bump from the restore of its first member to those of the others (--together).
 
 The first member's command listens at that member's address. Each of the other commands sends a line with its member's
-id, gets the cluster's id, and confirms when it has written its directory. Each member gets the cluster's id only once,
-so a later restore cannot obtain the same id.
+id, gets the cluster's id and the bump of the revision, and confirms when it has written its directory. Each member gets
+the cluster's id only once, so a later restore cannot obtain the same id.
 
 The connection needs no TLS: the id is no secret, and its checksum can't be made without the backup file (restore.py).
 """
@@ -14,12 +14,14 @@ import socket
 import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
-from typing import Final
+from typing import Final, TypeVar
 
 from raftkv.cli.program import Failed
 from raftkv.protocol.addresses import is_loopback
 from raftkv.rpc.sockets.connecting import system_host
 from raftkv.rpc.sockets.listening import bind_everywhere, show_host
+
+T = TypeVar("T")
 
 EXCHANGE_TIMEOUT_S: Final = 900
 """How long the commands wait for each other."""
@@ -52,8 +54,9 @@ def listen(address: str) -> socket.socket:
         raise Failed(f"cannot listen at {address}: {reason}; {advice}") from None
 
 
-def hand_out(listener: socket.socket, cluster_id: bytes, members: Collection[int]) -> list[int]:
-    """Give the id to these members. Returns those that have not taken it in time."""
+def hand_out(listener: socket.socket, cluster_id: bytes, bump: int, members: Collection[int]) -> list[int]:
+    """Give the id and the bump to these members. Returns those that have not taken them in time."""
+    response = f"{cluster_id.hex()} {bump}\n" if bump else f"{cluster_id.hex()}\n"
     waiting = {_QUESTION % member: member for member in members}
     deadline = time.monotonic() + EXCHANGE_TIMEOUT_S
     while waiting and (left := deadline - time.monotonic()) > 0:
@@ -61,7 +64,7 @@ def hand_out(listener: socket.socket, cluster_id: bytes, members: Collection[int
         with suppress(OSError), listener.accept()[0] as connection, connection.makefile("rb") as lines:
             connection.settimeout(_RESPONSE_S)
             question = lines.readline(_LINE_BYTES)
-            connection.sendall(cluster_id.hex().encode() + b"\n" if question in waiting else _REFUSAL)
+            connection.sendall(response.encode() if question in waiting else _REFUSAL)
             # Allow a long time for the confirmation, since the member first writes its directory.
             connection.settimeout(EXCHANGE_TIMEOUT_S if question in waiting else _RESPONSE_S)
             if question in waiting and lines.readline(_LINE_BYTES) == _CONFIRMATION:
@@ -69,9 +72,9 @@ def hand_out(listener: socket.socket, cluster_id: bytes, members: Collection[int
     return sorted(waiting.values())
 
 
-def fetch(address: str, member: int, use: Callable[[bytes], None]) -> bytes:
-    """Get the id from the command that listens at `address`, and pass it to `use`. If that raises, the other command
-    goes on waiting for this member. Raises Failed."""
+def fetch(address: str, member: int, use: Callable[[bytes, int], T]) -> T:
+    """Get the id and the bump from the command that listens at `address`, and return what `use` makes of them. If that
+    raises, the other command goes on waiting for this member. Raises Failed."""
     deadline = time.monotonic() + EXCHANGE_TIMEOUT_S
     while time.monotonic() < deadline:
         with (
@@ -88,14 +91,14 @@ def fetch(address: str, member: int, use: Callable[[bytes], None]) -> bytes:
             connection.sendall(_QUESTION % member)
             response = lines.readline(_LINE_BYTES)
             if response == _REFUSAL:
-                advice = "give all the same addresses; to restore a member again, use --cluster-id"
+                advice = "give all the same addresses; to restore a member again, use --cluster-id and --bump-revision"
                 raise Failed(f"the restore at {address} does not wait for member {member}; {advice}")
             # Any other response means that the old cluster's server still listens at this address.
-            if re.fullmatch(rb"[0-9a-f]{32}\n", response):
-                use(cluster_id := bytes.fromhex(response.decode()))
+            if found := re.fullmatch(rb"([0-9a-f]{32})( [0-9]{1,16})?\n", response):
+                result = use(bytes.fromhex(found[1].decode()), int(found[2] or 0))
                 with suppress(OSError):
                     connection.sendall(_CONFIRMATION)
-                return cluster_id
+                return result
         time.sleep(_RETRY_PAUSE_S)
     raise Failed(
         f"no restore has responded at {address} for {EXCHANGE_TIMEOUT_S} s; run both at the same time, {_WITHOUT}"

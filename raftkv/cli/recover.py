@@ -11,7 +11,6 @@ import gc
 import os
 import socket
 import sys
-import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -25,7 +24,16 @@ from raftkv.cli.daemon.arguments import AUTO, add_node_arguments, with_environme
 from raftkv.cli.program import Failed, exit_status, print_result
 from raftkv.cli.recovery_token import name_directory, token_for, use_up
 from raftkv.cli.responses import shown_keys
-from raftkv.cli.restore import Backup, Survivor, bumped, memory_warning, new_cluster_id, read_until_damage, write_member
+from raftkv.cli.restore import (
+    Backup,
+    Survivor,
+    bumped,
+    memory_warning,
+    new_cluster_id,
+    read_until_damage,
+    unused_revision,
+    write_member,
+)
 from raftkv.config import ConfigError, NodeConfig, load_config
 from raftkv.node.discovery import find_address, find_id
 from raftkv.node.joining import RemotePeers
@@ -90,9 +98,6 @@ _OWNED_BY_ROOT: Final = (
     "the directory and its files belong to root; if the node has another user, give them to that one"
 )
 _RUN_INIT: Final = "once it serves, run `raftkv init` if you use the folder of `raftkv setup`, to record the new id"
-_MIN_BUMP: Final = 10**9
-_REVISION_EPOCH_S: Final = 1_767_225_600
-"""The beginning of 2026."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -373,7 +378,7 @@ def _plan_recovery(
     former_id = state.cluster_id or (old.identity.cluster_id if old.identity else b"")
     cluster_id = new_cluster_id(b"", members, former_id, lineage.is_copy)
     term = max(old.term, state.applied_term)
-    new = bumped(state, _unused_revision(max(old.revision, state.revision)) - state.revision)
+    new = bumped(state, unused_revision(max(old.revision, state.revision)) - state.revision)
     source = f"the backup of cluster {state.cluster_id.hex()[:8] or '(not known)'}" if backup else "its log"
     made = f"member {node.id} alone at {members[node.id]}, with {shown_keys(len(state.records))} from {source}"
     return _Plan(
@@ -473,16 +478,6 @@ def _lineage(
         # The settings list the original cluster's members, which a copy must never contact.
         listed = {}
     return lineage_in_place(sources, members, listed)
-
-
-def _unused_revision(highest_known: int) -> int:
-    """Return a revision above any that the old cluster, or another recovery of it, can have used.
-
-    The revision is derived from the time in microseconds, since a fixed step would give two recoveries from one backup
-    the same revisions. No cluster uses as many as one revision per microsecond, so the clock stays ahead of every
-    cluster. The clock's value is capped because JSON's numbers are exact only up to 2**53.
-    """
-    return max(highest_known + _MIN_BUMP, min(int((time.time() - _REVISION_EPOCH_S) * 1e6), 2**52))
 
 
 def _no_progress(step: str, done: int, total: int) -> None: ...

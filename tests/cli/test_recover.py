@@ -400,9 +400,10 @@ def test_folder_of_backups_lists_the_newest(run):
         assert "newest are hourly/2029.raftkv, hourly/2028.raftkv, hourly/2027.raftkv" in text
 
 
-@pytest.mark.parametrize("bump", [0, 1000])
+@pytest.mark.parametrize("bump", [None, 0, 1000])
 @pytest.mark.parametrize("words", ["restore backup 2 2=b:1", f"force-new-cluster data {admin.CONFIRMATION}"])
-def test_other_commands_keep_the_revision_by_default_and_warn_of_that(words, bump, capsys):
-    assert not admin.main([*words.split(), "--data-dir=new", *([f"--bump-revision={bump}"] if bump else [])])
-    assert ("revisions are used twice" in capsys.readouterr().out) == (not bump)
-    assert read_survivor("new").state.revision == state().revision + bump
+def test_other_commands_raise_the_revision_by_default_and_warn_otherwise(words, bump, capsys, monkeypatch):
+    monkeypatch.setattr("time.time", lambda: 1_767_225_600 + 5000)  # 5000 s into 2026
+    assert not admin.main([*words.split(), "--data-dir=new", *([] if bump is None else [f"--bump-revision={bump}"])])
+    assert ("revisions are used twice" in capsys.readouterr().out) == (bump == 0)
+    assert read_survivor("new").state.revision == (5000 * 10**6 if bump is None else state().revision + bump)

@@ -121,6 +121,11 @@ def cluster_id_in(output: str) -> str:
     return output.partition("new cluster ")[2][:32]
 
 
+def options_in(output: str) -> list[str]:
+    """The options that the first member's restore prints for the others."""
+    return re.findall(r"--cluster-id \w+ --bump-revision \d+", output)[0].split()
+
+
 def contents(directory: Path) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in directory.iterdir()}
 
@@ -129,15 +134,16 @@ def contents(directory: Path) -> dict[str, bytes]:
 
 
 def test_restore_makes_members_of_a_new_cluster_with_the_old_state(admin: Admin, backup: Path, driver: Driver):
-    cluster_id = cluster_id_in(admin.done("restore", "backup", "1", *ADDRESSES))
+    output = admin.done("restore", "backup", "1", *ADDRESSES)
+    cluster_id = cluster_id_in(output)
     for member in (2, 3):
-        admin.done("restore", "backup", str(member), *ADDRESSES, "--cluster-id", cluster_id)
+        admin.done("restore", "backup", str(member), *ADDRESSES, *options_in(output))
     digests = set()
     incarnations = set()
     for member in NEW_MEMBERS:
         storage, machine = opened(f"data/node-{member}", member, NEW_MEMBERS)
         assert records_of(machine) == records_of(driver.machine)
-        assert machine.revision == driver.machine.revision
+        assert machine.revision == machine.history.compacted >= driver.machine.revision + 10**9
         assert machine.cluster_id == storage.identity.cluster_id == bytes.fromhex(cluster_id) != SETTINGS.cluster_id
         assert storage.hard_state == HardState(driver.term)
         assert storage.last_index() == storage.previous().index == driver.machine.applied_index
@@ -165,6 +171,31 @@ def test_restored_cluster_may_begin_after_all_revisions_of_the_old_one(admin: Ad
         require_readable(machines[0], machines[0].revision - 1)
     second[second.index("5000")] = "6000"
     assert "the same --bump-revision" in admin.refused(*second, "--data-dir", "new")
+
+
+def test_bump_of_0_keeps_the_revision_and_the_history(admin: Admin, backup: Path, driver: Driver):
+    output = admin.done("restore", "backup", "1", *ADDRESSES, "--bump-revision", "0")
+    admin.done("restore", "backup", "2", *ADDRESSES, *options_in(output))
+    for member in 1, 2:
+        machine = opened(f"data/node-{member}", member, NEW_MEMBERS)[1]
+        assert machine.revision == driver.machine.revision
+        assert machine.history.compacted == driver.machine.history.compacted
+
+
+def test_second_restore_of_a_backup_begins_above_the_first(admin: Admin, backup: Path, monkeypatch):
+    revisions = []
+    for seconds in 2e9, 2e9 + 1:
+        monkeypatch.setattr("time.time", lambda seconds=seconds: seconds)
+        admin.done("restore", "backup", "1", *ADDRESSES, "--data-dir", str(seconds))
+        revisions.append(opened(str(seconds), 1, NEW_MEMBERS)[1].revision)
+    assert revisions[1] == revisions[0] + 10**6
+
+
+def test_cluster_id_is_refused_without_the_bump(admin: Admin, backup: Path):
+    cluster_id = cluster_id_in(admin.done("restore", "backup", "1", *ADDRESSES))
+    error = admin.refused("restore", "backup", "2", *ADDRESSES, "--cluster-id", cluster_id, status=2)
+    assert "--cluster-id needs --bump-revision" in error
+    assert not Path("data/node-2").exists()
 
 
 def test_restored_cluster_has_the_users(admin: Admin, driver: Driver, tmp_path: Path):
@@ -239,12 +270,12 @@ def test_printed_commands_name_the_directories_of_the_other_members(
 
 
 def test_cluster_id_is_refused_with_another_backup_or_list(admin: Admin, backup: Path, driver: Driver):
-    cluster_id = cluster_id_in(admin.done("restore", "backup", "1", *ADDRESSES))
+    options = options_in(admin.done("restore", "backup", "1", *ADDRESSES))
     driver.batch(set_(b"more", b""))
     Path("later").write_bytes(b"".join(encode(driver.machine.freeze(), b"")))
     others = ADDRESSES[:2]
     for arguments in (["later", "2", *ADDRESSES], ["backup", "2", *others]):
-        error = admin.refused("restore", *arguments, "--cluster-id", cluster_id)
+        error = admin.refused("restore", *arguments, *options)
         assert "made for another backup or for another list of members" in error
     assert not Path("data/node-2").exists()
 
@@ -262,6 +293,16 @@ def test_members_restored_together_have_one_id_and_the_next_restore_has_another(
     addresses = free_addresses(3)
     [first], [second] = {*together(addresses, "first")}, {*together(addresses, "second")}
     assert len({first, second, SETTINGS.cluster_id}) == 3
+
+
+@pytest.mark.parametrize(("options", "lowest"), [([], 10**9), (["--bump-revision", "5000"], 5000)])
+def test_members_restored_together_get_the_first_members_bump(admin: Admin, backup: Path, options, lowest):
+    addresses = free_addresses(2)
+    commands = [["restore", "backup", id, *addresses, "--together", *own] for id, own in (("1", options), ("2", []))]
+    with ThreadPoolExecutor() as pool:
+        assert [*pool.map(main, commands)] == [0, 0]
+    first, second = (read_survivor(f"data/node-{member}").state.revision for member in (1, 2))
+    assert first == second > lowest
 
 
 def test_restore_together_works_where_the_own_name_is_a_loopback_address(admin: Admin, backup: Path, monkeypatch):
@@ -310,8 +351,7 @@ def test_restore_that_times_out_says_how_to_continue(admin: Admin, backup: Path,
     assert main(["restore", "backup", "2", *addresses, "--together"]) == 1
     assert "no restore has responded" in capsys.readouterr().err
     assert main(["restore", "backup", "1", *addresses, "--together"]) == 1
-    option = capsys.readouterr().err.split()[-3:-1]
-    admin.done("restore", "backup", "2", *addresses, *option)
+    admin.done("restore", "backup", "2", *addresses, *options_in(capsys.readouterr().err))
     assert read_identity("data/node-1").cluster_id == read_identity("data/node-2").cluster_id
 
 

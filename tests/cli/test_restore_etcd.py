@@ -9,7 +9,7 @@ import pytest
 from raftkv.__main__ import main
 from raftkv.api.etcd.database.bolt_file import encode_database
 from raftkv.api.etcd.database.contents import encode_revision
-from raftkv.cli.restore import read_backup
+from raftkv.cli.restore import read_backup, read_survivor
 from raftkv.wire.etcd import auth_pb2
 from raftkv.wire.etcd.kv_pb2 import KeyValue
 from tests.etcd.snapshots import SAMPLES, unpacked
@@ -52,6 +52,16 @@ def test_restore_prints_what_it_has_read(restore):
     assert (status, err) == (0, "")
     assert out.startswith(f"restored {len(state.records)} keys at revision {state.revision + 1} (changes in the hist")
     assert "users: 3, roles: 2, authentication: on), into data/node-1" in out
+
+
+@pytest.mark.parametrize("bump", [0, 1000])
+def test_revision_is_raised_only_on_request(restore, capsys, bump):
+    Path("file").write_bytes(SNAPSHOT)
+    words = ["127.0.0.1:1", "127.0.0.1:2", *([f"--bump-revision={bump}"] if bump else [])]
+    assert main(["restore", "file", "1", *words]) == 0
+    cluster_id = capsys.readouterr().out.partition("--cluster-id ")[2][:32]
+    assert main(["restore", "file", "2", *words, "--cluster-id", cluster_id]) == 0
+    assert {read_survivor(f"data/node-{member}").state.revision for member in (1, 2)} == {read().revision + bump}
 
 
 def test_restore_shows_progress_on_a_terminal(restore, monkeypatch):

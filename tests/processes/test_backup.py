@@ -27,11 +27,10 @@ def admin(*arguments: object) -> str:
 
 def restore(backup: Path, cluster: Cluster) -> None:
     """Make the directories of all nodes of the cluster."""
-    cluster_id = ""
+    given = []
     for node in cluster.nodes:
-        given = ["--cluster-id", cluster_id] if cluster_id else []
         output = admin("restore", backup, node.id, *cluster.addresses, "--data-dir", node.data_dir, *given)
-        cluster_id = output.partition("new cluster ")[2][:32]
+        given = given or output.partition(f" {cluster.addresses[-1]} ")[2].split()[:4]  # --cluster-id and the bump
 
 
 @slow_test

@@ -53,9 +53,10 @@ def test_backup_is_restored_as_a_new_cluster(start, directory):
         client.set("after", "lost")
     node.stop()
 
-    cluster_id = re.search(r"--cluster-id (\w+)", start(RAFTKV, "restore", backup, 1, *new).finish())[1]
-    start(RAFTKV, "restore", backup, 2, *new, "--cluster-id", cluster_id).finish()
-    start(RAFTKV, "restore", backup, 3, *new, "--cluster-id", cluster_id).finish()
+    printed = start(RAFTKV, "restore", backup, 1, *new).finish()
+    options = re.search(r"--cluster-id \w+ --bump-revision \d+", printed)[0].split()
+    start(RAFTKV, "restore", backup, 2, *new, *options).finish()
+    start(RAFTKV, "restore", backup, 3, *new, *options).finish()
     for node in [start(RAFTKV_NODE, id, *new) for id in (1, 2, 3)]:
         node.wait_for("ready on")
     with Client(new, timeout=60) as client:
