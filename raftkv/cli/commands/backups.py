@@ -10,10 +10,9 @@ import time
 from collections.abc import Callable
 from contextlib import closing, suppress
 from functools import partial
-from io import UnsupportedOperation
 from pathlib import Path
 from queue import SimpleQueue
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TextIO
 
 from raftkv.cli.commands.file_names import to_file_name
 from raftkv.cli.responses import notify, shown_keys
@@ -51,17 +50,40 @@ def _to_stdout(client: Client) -> str:
 
     if sys.__stdout__ is None or is_terminal(sys.stdout):
         raise UsageError("--stdout needs a pipe or a file, as in: raftkv BACKUP --stdout | gzip > backup.gz")
+    _check_output_is_exclusive()
     try:
         with closing(_Backlog()) as backlog:
             made = _with_progress(partial(stream_backup, cluster_of(client), backlog.add))
         backlog.written.result()
-        with suppress(UnsupportedOperation):
-            if stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode):
-                os.fsync(sys.stdout.fileno())
+        if (output := _file_of(sys.stdout)) and stat.S_ISREG(output.st_mode):
+            os.fsync(sys.stdout.fileno())
     except OSError as error:
         raise NotApplied(f"standard output: {error.strerror}; no backup was made", "FAILED_PRECONDITION") from None
     confirm_backup(cluster_of(client))
     return _summary(made)
+
+
+def _check_output_is_exclusive() -> None:
+    """Raise UsageError if standard output would hold anything but the backup, which would make it unusable."""
+    output = _file_of(sys.stdout)
+    if output is None or stat.S_ISCHR(output.st_mode):  # such as /dev/null
+        return
+    errors = _file_of(sys.stderr)
+    # On Windows, all pipes have the inode number 0.
+    if errors is not None and output.st_ino and os.path.samestat(output, errors):
+        raise UsageError(
+            "stderr goes to the same place as --stdout, so messages would damage the backup: redirect it elsewhere, "
+            "as in `> FILE 2> LOG`; no backup was made"
+        )
+    if stat.S_ISREG(output.st_mode) and output.st_size:
+        raise UsageError("the file for --stdout is not empty: write a new one, with > and not >>; no backup was made")
+
+
+def _file_of(stream: TextIO | None) -> os.stat_result | None:
+    """Return the status of a stream's file; None if the stream is closed or has no descriptor."""
+    with suppress(OSError, ValueError):
+        return None if stream is None else os.fstat(stream.fileno())
+    return None
 
 
 class _Backlog:
