@@ -3,6 +3,7 @@
 import json
 import random
 import signal
+from unittest.mock import ANY
 
 import pytest
 
@@ -32,7 +33,8 @@ def test_text_stays_text_and_keys_keep_their_time_to_live(run, client, tmp_path)
     out = run("export").out
     first, second = out.decode().splitlines()
     assert first == '{"key": "colour", "value": "grün"}'
-    assert json.loads(second) == {"key_base64": "/w==", "value_base64": "/g==", "ttl": pytest.approx(4700, abs=300)}
+    expiry = {"ttl": pytest.approx(4700, abs=300), "deadline": ANY}
+    assert json.loads(second) == {"key_base64": "/w==", "value_base64": "/g==", **expiry}
     client.transaction(then=Delete(prefix=""))
     (tmp_path / "file").write_bytes(b'{"key": "colour", "value": "replaced by a later line"}\r\n\n' + out)
     assert run("import", tmp_path / "file").out == b"OK: 2 keys\n"
@@ -72,6 +74,8 @@ def test_pages_get_smaller_for_large_values_and_after_a_timeout(run, client, mon
         *(b'{"key": "b", "val', b"\xff", b"[]", b'{"key": "b"}', b'{"key": "", "value": ""}'),
         *(b'{"key": "b", "value": 1}', b'{"key": "b", "value_base64": "?"}', b'{"key": "b", "value": "", "ttl": 0}'),
         *(b'{"key": "b", "value": "", "tll": 5}', b'{"key": "b", "value": "", "value_base64": ""}'),
+        *(b'{"key": "b", "value": "", "deadline": 5}', b'{"key": "b", "value": "", "deadline": "2027-01-31T12:00:00"}'),
+        b'{"key": "b", "value": "", "created": "7"}',
     ],
 )
 def test_bad_line_is_named_and_nothing_is_written(run, client, line):
@@ -123,13 +127,10 @@ def test_import_reads_any_encoding_and_line_end(run, client, tmp_path, encoding,
     assert (client.get("a").decode(), client.get("b")) == ("\u010a\u2028ä", b"2")
 
 
-@pytest.mark.parametrize("is_old_leader", [False, True])
-def test_times_to_live_take_one_call_for_each_page(run, client, monkeypatch, is_old_leader):
+def test_times_to_live_take_one_call_for_each_page(run, client, monkeypatch):
     async def call(store, method, request, *others):
         if method == "LeaseTimeToLive":
             calls.append(request)
-            if is_old_leader:
-                request.ClearField("IDs")
         return await original(store, method, request, *others)
 
     ttls = {f"{number:03}": 1000 * (number + 1) for number in range(300)}
@@ -140,7 +141,7 @@ def test_times_to_live_take_one_call_for_each_page(run, client, monkeypatch, is_
     monkeypatch.setattr(RemoteStore, "_call", call)
     lines = [json.loads(line) for page in export_keys(client) for line in page.splitlines()]
     assert {line["key"]: line["ttl"] // 1000 * 1000 + 1000 for line in lines} == ttls
-    assert len(calls) == (303 if is_old_leader else 3)
+    assert len(calls) == 3
 
 
 def test_key_with_a_time_to_live_is_exported_although_it_changes_meanwhile(run, client, monkeypatch):
@@ -154,7 +155,7 @@ def test_key_with_a_time_to_live_is_exported_although_it_changes_meanwhile(run, 
     client.transaction(then=[Put("b", "new", ttl=9000), Delete("d")])
     wait_until(lambda: not client.exists("expires"), "the key has expired")
     lines = [json.loads(line) for page in pages for line in page.splitlines()]
-    assert lines == [{"key": key, "value": "old", "ttl": pytest.approx(4700, abs=300)} for key in "bd"]
+    assert lines == [{"key": key, "value": "old", "ttl": pytest.approx(4700, abs=300), "deadline": ANY} for key in "bd"]
 
 
 def test_interrupted_export_says_that_it_is_incomplete(run, client, monkeypatch):

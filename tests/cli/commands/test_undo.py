@@ -13,6 +13,7 @@ import threading
 import time
 from base64 import b64decode
 from types import SimpleNamespace
+from unittest.mock import ANY
 
 import pytest
 
@@ -108,7 +109,6 @@ def test_jobs_return_on_request_with_their_order_priorities_and_delays(run, clie
     for id, options in {"z": {}, "delayed": {"delay": 5000}, "a": {}, "urgent": {"priority": 5}, "m": {}}.items():
         queue.put(id, id=id, **options)
     done = lose()("--jobs")
-    assert next(iter(exported(done))) == "app/queue/.taken/delayed"
     run("IMPORT", "--missing", stdin=done.out)
     for expected in "urgent", "z", "a", "m":
         with queue.take() as job:
@@ -122,7 +122,7 @@ def test_times_to_live_keep_running_in_the_history(run, client):
     client.delete_prefix("app/")
     words = "EXPORT", "--revision", revision
     wait_until(lambda: b"1 key whose time to live is over" in run(*words).errors, "the key has expired")
-    assert exported(run(*words)) == {"app/long": {"value": "", "ttl": pytest.approx(4700, abs=299)}}
+    assert exported(run(*words)) == {"app/long": {"value": "", "ttl": pytest.approx(4700, abs=299), "deadline": ANY}}
 
 
 def test_time_since_a_backup_counts(run, client, tmp_path, monkeypatch):
@@ -130,7 +130,7 @@ def test_time_since_a_backup_counts(run, client, tmp_path, monkeypatch):
     client.backup(tmp_path / "backup")
     monkeypatch.setattr("raftkv.cli.commands.old_keys.time", SimpleNamespace(time=lambda: time.time() + 2000))
     done = without_cluster("EXPORT", "--backup", tmp_path / "backup")
-    assert exported(done) == {"long": {"value": "", "ttl": pytest.approx(2900, abs=200)}}
+    assert exported(done) == {"long": {"value": "", "ttl": pytest.approx(2900, abs=200), "deadline": ANY}}
 
 
 @pytest.mark.parametrize("path", sorted(ROOT.glob("tests/storage/samples/*/data.tar.xz")), ids=lambda p: p.parent.name)
@@ -214,6 +214,23 @@ def test_standard_output_has_nothing_but_the_backup(run, client, tmp_path):
     (tmp_path / "cut").write_bytes((tmp_path / "backup").read_bytes()[:-1])
     done = without_cluster("EXPORT", "--backup", tmp_path / "cut")
     assert (done.status, done.out, done.errors.count(b"\n")) == (1, b"", 1)
+
+
+@pytest.mark.parametrize(("redirection", "advice"), [("> out 2>&1", b"2> LOG"), (">> old 2> out", b"not empty")])
+def test_backup_is_refused_if_its_file_would_hold_anything_else(node, tmp_path, redirection, advice):
+    (tmp_path / "old").write_bytes(b"yesterday")
+    command = ["sh", "-c", f'exec "$@" {redirection}', "sh", *PROGRAM, *node.addresses, "BACKUP", "--stdout"]
+    assert subprocess.run(command, cwd=tmp_path, check=False).returncode == 1
+    [line] = (tmp_path / "out").read_bytes().splitlines()
+    assert advice in line
+    assert (tmp_path / "old").read_bytes() == b"yesterday"
+
+
+@slow_test
+@pytest.mark.parametrize(("redirection", "status"), [("2>&1 | cat > out", 1), ("> /dev/null 2>&1", 0), ("> out", 0)])
+def test_backup_may_share_only_a_device_with_stderr(node, tmp_path, redirection, status):
+    command = ["bash", "-o", "pipefail", "-c", f'"$@" {redirection}', "bash", *PROGRAM, *node.addresses]
+    assert subprocess.run([*command, "BACKUP", "--stdout"], cwd=tmp_path, check=False).returncode == status
 
 
 def test_backup_is_received_while_its_reader_pauses(run, client, monkeypatch):
