@@ -162,7 +162,7 @@ def in_words(value: float, unit: str) -> str:
 def test_config_ini_gives_the_range_of_each_key(field):
     """tests/config/test_node_config.py checks its defaults."""
     text = (ROOT / "config.ini").read_text(encoding="utf-8")
-    [comment] = re.findall(rf"((?:^# .*\n)+)(?:# )?{field.name.upper()} =(?: \S+)?$", text, re.MULTILINE)
+    [comment] = re.findall(rf"((?:^# .*\n)+)(?:# )?{field.name.upper()} =(?: \S.*)?$", text, re.MULTILINE)
     words, kind = " ".join(comment.replace("# ", "").split()), field.metadata["kind"]
     if kind == "number":
         low, high = (in_words(field.metadata[end], field.metadata["unit"]) for end in ("low", "high"))

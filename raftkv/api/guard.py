@@ -6,13 +6,15 @@ A method that skips the guard is open to anyone, so tests/api/access/test_every_
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
 from raftkv.api.call_meter import CallMeter, origin_of
 from raftkv.rpc import StatusCode
-from raftkv.rpc.call import AnyCall, at_end, fail_call
+from raftkv.rpc.call import AnyCall, Receiver, at_end, fail_call
 from raftkv.rpc.errors import RpcError
+from raftkv.rpc.methods import Methods
 from raftkv.server.access.authorize import Authorization
 from raftkv.server.access.callers import Caller
 from raftkv.server.access.permissions import Permission
@@ -50,6 +52,17 @@ class Guard:
 
     def admit(self, call: Any) -> None:
         self._callers.admit(call)
+
+    def close_to_strangers(self, methods: Methods, prefix: str) -> None:
+        """Put `Callers.admit_observer` in front of the methods whose paths have this prefix."""
+
+        def begin(serve: Callable[[Any], Receiver], call: Any) -> Receiver:
+            self._callers.admit_observer(call)
+            return serve(call)
+
+        for path in methods.tallies:
+            if path.startswith(prefix) and (method := methods.find(path)):
+                methods.add(path, replace(method, begin=partial(begin, method.begin)))
 
     def keep_requiring(self, path: str, call: AnyCall, caller: Caller, permissions: Iterable[Permission] = ()) -> None:
         """Check the caller now, and after each change of users or roles until the call ends. A call that began without

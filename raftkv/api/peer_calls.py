@@ -12,7 +12,7 @@ from collections import defaultdict
 from collections.abc import Callable, Generator, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, Literal, Protocol, TypeVar
+from typing import Any, Final, Literal, Protocol, TypeVar, cast
 
 from google.protobuf.message import Message
 
@@ -155,7 +155,7 @@ class PeerCalls:
     def pinged(self, request: wire.RequestVoteRequest, call: PeerCall) -> None:
         """Handle a ping, and check the sender in advance, so that a later vote for it need not wait. The response tells
         the sender that it has reached the member that it meant."""
-        self._require_member(call)
+        self._require_member(call, self._known_sender(request.identity))
         try:
             self._host.membership.admit(request)
         except (MalformedMessage, MisdirectedRequest) as error:
@@ -269,9 +269,20 @@ class PeerCalls:
         self._host.note_misdirected(sender_of(request), call.peer(), reason)
         return RpcError(StatusCode.FAILED_PRECONDITION, reason)
 
-    def _require_member(self, call: PeerCall) -> None:
+    def _require_member(self, call: PeerCall, sender: int = 0) -> None:
         if not call.is_member and self.needs_proof():
             raise ONLY_MEMBERS.new()
+        self._server.callers.admit_member(cast(Any, call), sender)
+
+    def _known_sender(self, identity: wire.Identity) -> int:
+        """Return the sender's id if it is a member that knows this cluster, else 0. DOCTOR advises to trust its
+        address, so a stranger's word is not enough."""
+        membership = self._host.membership
+        if membership.cluster_id:
+            is_of_cluster = identity.cluster_id == membership.cluster_id
+        else:
+            is_of_cluster = bool(membership.digest) and identity.members_digest == membership.digest
+        return identity.sender if is_of_cluster and identity.sender in membership.addresses else 0
 
     def _identify(self, address: str, timeout: float, done: Callable[[bytes | None], None]) -> None:
         membership = self._host.membership

@@ -69,9 +69,13 @@ class Users:
             self._change("UserGrantRole", rpc.AuthUserGrantRoleRequest(user="root", role="root"), deadline)
             self._change("AuthEnable", request, deadline)
 
-    def disable(self) -> None:
-        """Disable authentication, so that every client has full access. Users and roles are kept."""
-        self._change("AuthDisable", rpc.AuthDisableRequest())
+    def disable(self, *, force: bool = False) -> None:
+        """Disable authentication, so that every client that the nodes admit has full access. Users and roles are kept.
+
+        Raises NotApplied if the nodes would no longer admit this client, because it has no certificate or is outside
+        their trusted networks. `force` disables authentication nevertheless.
+        """
+        self._change("AuthDisable", rpc.AuthDisableRequest(strict=not force))
 
     def is_enabled(self) -> bool:
         """Whether authentication is enabled."""
@@ -199,9 +203,13 @@ class AsyncUsers:
         """
         await in_thread(self._twin.enable, force=force)
 
-    async def disable(self) -> None:
-        """Disable authentication, so that every client has full access. Users and roles are kept."""
-        await in_thread(self._twin.disable)
+    async def disable(self, *, force: bool = False) -> None:
+        """Disable authentication, so that every client that the nodes admit has full access. Users and roles are kept.
+
+        Raises NotApplied if the nodes would no longer admit this client, because it has no certificate or is outside
+        their trusted networks. `force` disables authentication nevertheless.
+        """
+        await in_thread(self._twin.disable, force=force)
 
     async def is_enabled(self) -> bool:
         """Whether authentication is enabled."""

@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from raftkv.protocol.addresses import AddressError, check_address
 from raftkv.protocol.endpoints import parse_endpoints, split_list
+from raftkv.protocol.networks import parse_networks
 from raftkv.protocol.paths import parse_path
 from raftkv.protocol.units import parse_bytes, parse_seconds, parse_whole
 
@@ -115,6 +116,11 @@ def endpoints(words: str) -> Any:
     return _field("", "endpoints", words, Comparison.NONE)
 
 
+def networks(words: str, default: str) -> Any:
+    """A list of networks (protocol/networks.py), as a `str`."""
+    return _field(default, "networks", words, Comparison.DIGEST)
+
+
 def file(words: str) -> Any:
     """A file that the node reads, as a `Path`. The default is None, which users write as an empty text."""
     return _field(None, "file", words, Comparison.PRESENCE)
@@ -210,6 +216,8 @@ def check(key: str, field: Field[Any], value: Any) -> None:
                 check_address(re.sub(":0$", ":1", word), needs_host=False)
         elif kind == "endpoints":
             parse_endpoints(value)
+        elif kind == "networks":
+            parse_networks(value)
     except AddressError as e:
         raise ConfigError(f"{key}: {e}") from None
 

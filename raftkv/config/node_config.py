@@ -23,6 +23,7 @@ from raftkv.config.fields import (
     compared_by,
     endpoints,
     file,
+    networks,
     number,
     per_member,
     seconds,
@@ -55,6 +56,7 @@ class NodeConfig:
     client_listen: str = endpoints("separate listen addresses for clients")
     client_advertise: str = endpoints("addresses that are advertised to clients")
     monitoring_listen: str = endpoints("listen addresses for metrics and health checks only")
+    trusted_networks: str = networks("where callers need no login or certificate", "loopback, private")
     transport: str = per_member(choice(("builtin", "grpcio"), "the gRPC implementation to use"))
     http_listen: str = address("with grpcio: where this node serves metrics and other HTTP")
 
@@ -153,7 +155,7 @@ class NodeConfig:
     tls_key: Path | None = per_member(file("private key of that certificate"))
     tls_ca: Path | None = file("CAs of the clients' certificates")
     client_certs: str = choice(
-        ["optional", "required", "off"], "whether clients present certificates, if TLS_CA is set"
+        ["auto", "optional", "required", "off"], "whether clients present certificates, if TLS_CA is set"
     )
     tls_crl: Path | None = file("revocation list for the clients' certificates")
     tls_client_names: str = text("a client's certificate must be for one of these hosts")
@@ -213,6 +215,13 @@ class NodeConfig:
     @property
     def has_peer_tls_settings(self) -> bool:
         return any(getattr(self, name) != f.default for name, f in FIELDS.items() if name.startswith("peer_tls_"))
+
+    @property
+    def requires_certificates(self) -> bool:
+        """Whether all TLS clients need a certificate, also while authentication is on. grpcio can't make them optional,
+        so there `auto` means this too."""
+        is_implied = self.client_certs == "auto" and self.transport == "grpcio"
+        return bool(self.tls_ca) and (self.client_certs == "required" or is_implied)
 
     def _check_tls(self) -> None:
         if self.tls_min_version > self.tls_max_version:

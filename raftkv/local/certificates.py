@@ -8,7 +8,7 @@ from pathlib import Path
 def tls_settings(cert: Path) -> dict[str, str]:
     """The settings with which nodes use this certificate for connections with clients and with each other."""
     files = {"TLS_CERT": str(cert), "TLS_KEY": str(cert.with_suffix(".key")), "TLS_CA": str(cert)}
-    return files | {"PEER_TLS_NAME": "localhost"}
+    return files | {"PEER_TLS_NAME": "localhost", "CLIENT_CERTS": "optional"}
 
 
 def make_certificate(directory: Path) -> Path:

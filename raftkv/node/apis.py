@@ -61,6 +61,7 @@ class Apis:
         self.etcd = EtcdApi(server, guard, listener)
         self._health = register_health(listener.methods, listener.client_loop)
         register_reflection(listener.methods, listener.client_loop)
+        guard.close_to_strangers(listener.methods, "/grpc.reflection.")
         self.relays = Relays(server, listener)
         listener.limit_other_streams()
         self.gate = Gate(server.admission, listener.methods, listener.client_loop.submit, guard.note_limit)

@@ -18,7 +18,7 @@ def describe_deployment(
     return wire.Deployment(
         may_found=config.founding != "init" and not joins,
         has_member_port=bool(config.client_listen) and SHARED not in open_ports,
-        requires_certificates=bool(config.tls_ca) and config.client_certs == "required",
+        requires_certificates=config.requires_certificates,
         member_address=address,
         memory_bytes=memory.limit,
         is_in_container=memory.is_in_container,

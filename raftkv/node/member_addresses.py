@@ -1,4 +1,4 @@
-"""Tells TLS at which addresses the members are, so that it accepts certificates for these hosts (rpc/tls/members.py).
+"""Knows at which addresses the members are, for TLS (rpc/tls/members.py) and the trusted networks (member_hosts.py).
 
 The log alone is not enough. A node that joins has no log yet, and a node that was down may not know its new leader,
 from which it would have to get the entries that name this leader. So the node also asks the members that it knows.
@@ -41,9 +41,13 @@ class MemberAddresses:
 
     def addresses(self) -> list[str]:
         membership = self._membership()
-        heard, until = self._heard
         known = [address for member in membership.addresses for address in membership.all_addresses_of(member)]
-        return [*known, *heard] if time.monotonic() < until else known
+        return [*known, *self.heard()]
+
+    def heard(self) -> Sequence[str]:
+        """Return the addresses that other members have named lately."""
+        addresses, until = self._heard
+        return addresses if time.monotonic() < until else ()
 
     def refresh(self) -> None:
         if time.monotonic() >= self._not_before:

@@ -26,6 +26,7 @@ from raftkv.peers.snapshot_sender import SnapshotSenders
 from raftkv.protocol.packages import OF_NODE, describe_fallbacks
 from raftkv.replica.commit_times import CommitTimes
 from raftkv.replica.replica import Replica
+from raftkv.server.access.strangers import Strangers
 from raftkv.server.server import Server
 from raftkv.storage.interface import LogStorage
 from raftkv.view.member_view import encode_view
@@ -55,6 +56,7 @@ class Monitor:
     peer_calls: PeerCalls
     snapshots: SnapshotSenders
     founding: Founding
+    strangers: Strangers
 
     def __post_init__(self) -> None:
         self.delays = measurements.RoundDelays()
@@ -119,6 +121,7 @@ class Monitor:
         found.two_clusters.extend(self.founding.identity.errors)
         # The text has paths, which need not be valid UTF-8.
         found.missing_packages = describe_fallbacks(*OF_NODE).encode(errors="replace").decode()
+        found.untrusted_members.update(self.strangers.refused_members())
         found.ignored_force = mode.ignored_force
         address = self.peers.membership.addresses.get(self.replica.raft.id, "")
         open_ports = self.listener.open_ports

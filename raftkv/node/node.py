@@ -36,6 +36,7 @@ from raftkv.node.founding import DEFAULT_START, Founding, StartMode
 from raftkv.node.host import MemberHost
 from raftkv.node.loading import DeferredHooks, recover
 from raftkv.node.member_addresses import MemberAddresses
+from raftkv.node.member_hosts import MemberHosts
 from raftkv.node.message_log import MessageLog
 from raftkv.node.monitor import Monitor
 from raftkv.node.outbox import Outbox, connector, wall_clocks
@@ -52,11 +53,14 @@ from raftkv.peers.snapshot_receiver import SnapshotReceiver
 from raftkv.peers.snapshot_sender import SnapshotSenders
 from raftkv.protocol import clock
 from raftkv.protocol.endpoints import split_list
+from raftkv.protocol.networks import parse_networks
 from raftkv.raft.stalls import WarningNote
 from raftkv.raft.types import Configuration
 from raftkv.replica.inputs import Input, LocalQuery, Wake
 from raftkv.replica.replica import Replica
 from raftkv.rpc import timed_waits
+from raftkv.rpc.sockets.connecting import connect_from
+from raftkv.server.access.strangers import Strangers
 from raftkv.server.host import BlockingCaller
 from raftkv.server.server import Server
 from raftkv.state.hooks import Hooks
@@ -157,6 +161,7 @@ class NodeRuntime:
         self._founding = Founding(config, mode, storage, replica, peers, self.status, self.lock.delegate)
         self.host: MemberHost = MemberHost(config, storage, replica, self.lock, peers, self._disk, self._founding)
         self.member_addresses = MemberAddresses(lambda: peers.membership, self.status, mode.others)
+        self._member_hosts = MemberHosts(self.member_addresses, lambda: peers.membership, self.status, mode.others)
 
     def _build_server(self, mode: StartMode) -> None:
         config = self._config
@@ -169,6 +174,12 @@ class NodeRuntime:
         self._snapshots = SnapshotSenders(host, config.peer_timeout, log.info, self._fail)
         self._fitting: Fitting = Fitting(config, storage, self._replica, host, self._receiver, self._file_system)
         limits = service_limits(config, memory_limit())
+        self._strangers = Strangers(
+            parse_networks(config.trusted_networks),
+            self._member_hosts,
+            needs_certificates=bool(config.tls_cert and config.tls_ca) and config.client_certs == "auto",
+            has_caught_up=lambda: self.status().has_caught_up,
+        )
         self.server = Server(
             host,
             limits,
@@ -180,6 +191,7 @@ class NodeRuntime:
             lambda: self._fitting.limits.fitted,
             # Spare memory counts only with the default limit: one that the operator has set may rely on swap space.
             lambda: headroom.spare_memory if limits.default_state_bytes else math.inf,
+            self._strangers,
         )
         self._checks: ChecksThread = ChecksThread(self.server, self._replica, storage, config, self._fail)
         self._peer_calls = PeerCalls(
@@ -212,6 +224,7 @@ class NodeRuntime:
             peer_calls=self._peer_calls,
             snapshots=self._snapshots,
             founding=self._founding,
+            strangers=self._strangers,
         )
         self.host.monitor = self._monitor
 
@@ -260,6 +273,7 @@ class NodeRuntime:
             # The only voter elects itself in its first round. A request before that would be forwarded to the node's
             # advertised address, where it need not listen: launchers of etcd change only the port at which it listens.
             self.lock.submit(Wake())
+        self._member_hosts.tick()
         self.apis.start()
         self.lock.start()
         self.server.start()
@@ -268,7 +282,8 @@ class NodeRuntime:
         identity = self._storage.identity
         listens_at = split_list(self._config.listen) or [identity.address or identity.members[identity.member_id]]
         own_name = OwnName(self._replica.raft, listens_at, self._listener.hosts)
-        parts: list[Periodic] = [self._fitting, self.apis, self._founding, self._monitor.recent, self.server, own_name]
+        parts: list[Periodic] = [self._fitting, self.apis, self._founding, self._monitor.recent, self.server]
+        parts += own_name, self._member_hosts
         Ticks(
             parts, self.server.ticker, self._storage, self._disk, self._replica, self._listener, self.lock.delegate
         ).start()
@@ -310,4 +325,5 @@ class NodeRuntime:
         self._founding.close()
         self._disk.close()
         self._peers.close()
+        connect_from(())
         self._storage.close()

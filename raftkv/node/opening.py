@@ -24,8 +24,10 @@ from raftkv.node.settings import listener_limits
 from raftkv.node.tls import check_own_certificate
 from raftkv.peers.belonging.start import decide_repair, decide_start, identity_at
 from raftkv.peers.belonging.types import Action, CannotJoin, CommandLine, Place, State, Superseded
+from raftkv.protocol.endpoints import split_list
 from raftkv.protocol.packages import falls_back, refuse_fallbacks
 from raftkv.rpc.connection import Http1Refusal, ServerConnection
+from raftkv.rpc.sockets.connecting import connect_from
 from raftkv.rpc.tls.server import ServerTls
 from raftkv.storage import Storage
 from raftkv.storage.data_directory import DataDirectory, check_owner, moved, read_identity
@@ -96,6 +98,8 @@ def locate(start: Start) -> Place:
     is_empty = start.known is None or DataDirectory(path).is_empty()
     if not is_empty or start.founders is not None:
         check_owner(path, start.known, start.id)  # first, since the members' advice would be for the wrong id
+    own = (start.known and start.known.own_address) or (start.founders or {}).get(start.id, "")
+    connect_from(address.rpartition(":")[0] for address in (own, *split_list(start.config.listen)))
     with storing_refusal(Path(path), start.refuse_moved):
         return decide_start(start.known, is_empty, start.command, start.peers)
 

@@ -79,7 +79,7 @@ def check_members_can_connect(config: NodeConfig, tls: ServerTls | None) -> None
 
 def _can_see_certificates(config: NodeConfig) -> bool:
     """Whether the transport can ask members for their certificates. grpcio asks either all callers or none."""
-    return config.transport == BUILTIN or config.client_certs == "required"
+    return config.transport == BUILTIN or config.requires_certificates
 
 
 def check_own_certificate(tls: ServerTls | None, address: str) -> None:

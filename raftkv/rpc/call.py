@@ -25,6 +25,7 @@ from raftkv.rpc.http2 import Http2, Http2Stream
 from raftkv.rpc.loop import Loop
 from raftkv.rpc.sockets.accounts import MEMBERS, Account
 from raftkv.rpc.sockets.ports import SHARED, Port
+from raftkv.rpc.sockets.sources import Source
 from raftkv.rpc.tls.secure_socket import SecureSocket
 
 STREAM_WINDOW: Final = 1 << 20
@@ -52,6 +53,7 @@ class Http2Connection(Channel):
         account of the client's address."""
         self.port: Port = SHARED
         """Where the server has accepted the connection."""
+        self._source: Source | None = None
         self._progress_due_at = 0.0
         self.stream_window = STREAM_WINDOW if limits.gate is None else limits.gate.window
         self.http2 = Http2[Call](
@@ -72,6 +74,16 @@ class Http2Connection(Channel):
     def common_name(self) -> str:
         """The common name in the client's certificate; empty if it has presented none."""
         return self.socket.common_name if isinstance(self.socket, SecureSocket) else ""
+
+    @property
+    def source(self) -> Source:
+        """Where the client is. Ask only once a request has arrived, since the result is kept."""
+        if self._source is None:
+            connected = self.socket
+            has_certificate = isinstance(connected, SecureSocket) and bool(connected.certificate)
+            may_present = isinstance(connected, SecureSocket) and self.port.is_for_clients
+            self._source = Source(self.peer.rpartition(":")[0], has_certificate, may_present and not has_certificate)
+        return self._source
 
     def report_progress(self) -> None:
         """Send a window update, to show the client that the bytes of its long message are arriving. The client can't
@@ -247,6 +259,10 @@ class Call(Http2Stream):
     def is_member(self) -> bool:
         """Whether the client has proved to be a member of the cluster, by its certificate."""
         return self._connection.is_member
+
+    @property
+    def source(self) -> Source:
+        return self._connection.source
 
     @property
     def port(self) -> Port:

@@ -20,6 +20,7 @@ from raftkv.rpc.errors import RpcError
 from raftkv.rpc.transports import OpenedStream
 from raftkv.server.access.callers import Callers
 from raftkv.server.access.passwords import Passwords
+from raftkv.server.access.strangers import Strangers
 from raftkv.server.access.token_exchange import TokenExchange
 from raftkv.server.access.tokens import Tokens
 from raftkv.server.backend import Backend
@@ -82,9 +83,11 @@ class Server:
         pending_handshakes: Callable[[], int] = lambda: 0,
         fitted: Callable[[], FittedLimits] = FittedLimits,
         spare_memory: Callable[[], float] = lambda: math.inf,
+        strangers: Strangers | None = None,
     ) -> None:
-        """For `needs_proof` see `Callers`. `profile` is this member's profile. `fitted` returns the limits that fit the
-        members' machines, as far as this member knows them. For `spare_memory` see `ResponseBudget`."""
+        """For `needs_proof` and `strangers` see `Callers`. `profile` is this member's profile. `fitted` returns the
+        limits that fit the members' machines, as far as this member knows them. For `spare_memory` see
+        `ResponseBudget`."""
         self.host = host
         self.limits = limits
         self.timeout = timeout = 5.0 + 2 * election_timeout
@@ -95,7 +98,9 @@ class Server:
         )
         machine = self._machine = host.state
         self.tokens = Tokens(lambda: machine.auth, ttl=limits.token_ttl)
-        self.callers = Callers(machine, self.tokens.user_of, needs_proof, limits.cert_login, limits.needs_init)
+        self.callers = Callers(
+            machine, self.tokens.user_of, needs_proof, limits.cert_login, limits.needs_init, strangers
+        )
         self.link = LeaderLink(
             lambda: host.membership.all_addresses_of(host.status().leader_id),
             self._connect,

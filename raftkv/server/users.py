@@ -13,6 +13,8 @@ from google.protobuf.message import Message
 
 from raftkv.protocol.requests import AUTH_CHANGES, MESSAGES, request_operation
 from raftkv.protocol.status_login import TOKEN_PREFIX
+from raftkv.rpc import StatusCode
+from raftkv.rpc.errors import no_effect
 from raftkv.server.access.callers import Caller
 from raftkv.server.access.open_members import has_open_member
 from raftkv.server.access.passwords import Passwords, decode_hash
@@ -105,6 +107,12 @@ class UserService:
         is_strict_enable = isinstance(request, rpc.AuthEnableRequest) and request.strict and caller.is_unchecked
         if is_strict_enable and (yield from has_open_member(self._host, self._run_in_background)):
             return OPEN_MEMBERS
+        if isinstance(request, rpc.AuthDisableRequest) and request.strict and (reason := caller.lockout()):
+            return no_effect(
+                StatusCode.FAILED_PRECONDITION,
+                f"this client would be locked out ({reason})",
+                "change that first, or insist with AUTH OFF --force or disable(force=True)",
+            )
         public, secret = yield from self._split_off_secret(request)
         # If authentication is enabled before an unchecked request is applied, the request must fail. So the request
         # gets the lowest auth revision, which the state machine refuses once authentication is enabled. The current
@@ -117,6 +125,8 @@ class UserService:
         match request:
             case rpc.AuthEnableRequest():
                 return rpc.AuthEnableRequest(), os.urandom(_TOKEN_KEY_BYTES)
+            case rpc.AuthDisableRequest():
+                return rpc.AuthDisableRequest(), b""
             case rpc.AuthUserAddRequest():
                 added = rpc.AuthUserAddRequest(name=request.name, options=request.options)
                 if request.options.no_password:

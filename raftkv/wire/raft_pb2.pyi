@@ -759,7 +759,7 @@ class ViewRequest(_message.Message):
     def __init__(self, run: _Optional[str] = ..., after: _Optional[int] = ...) -> None: ...
 
 class Examination(_message.Message):
-    __slots__ = ("metrics", "time_us", "steady_us", "settings", "other_settings", "is_open", "has_client_tls", "has_member_tls", "has_users", "two_clusters", "ignored_force", "awaits_users", "deployment", "missing_packages", "recent", "latest")
+    __slots__ = ("metrics", "time_us", "steady_us", "settings", "other_settings", "is_open", "has_client_tls", "has_member_tls", "has_users", "two_clusters", "ignored_force", "awaits_users", "deployment", "missing_packages", "recent", "latest", "untrusted_members")
     class MetricsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -795,6 +795,13 @@ class Examination(_message.Message):
         key: str
         value: float
         def __init__(self, key: _Optional[str] = ..., value: _Optional[float] = ...) -> None: ...
+    class UntrustedMembersEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: int
+        value: str
+        def __init__(self, key: _Optional[int] = ..., value: _Optional[str] = ...) -> None: ...
     METRICS_FIELD_NUMBER: _ClassVar[int]
     TIME_US_FIELD_NUMBER: _ClassVar[int]
     STEADY_US_FIELD_NUMBER: _ClassVar[int]
@@ -811,6 +818,7 @@ class Examination(_message.Message):
     MISSING_PACKAGES_FIELD_NUMBER: _ClassVar[int]
     RECENT_FIELD_NUMBER: _ClassVar[int]
     LATEST_FIELD_NUMBER: _ClassVar[int]
+    UNTRUSTED_MEMBERS_FIELD_NUMBER: _ClassVar[int]
     metrics: _containers.ScalarMap[str, float]
     time_us: int
     steady_us: int
@@ -827,7 +835,8 @@ class Examination(_message.Message):
     missing_packages: str
     recent: _containers.ScalarMap[str, float]
     latest: _containers.ScalarMap[str, float]
-    def __init__(self, metrics: _Optional[_Mapping[str, float]] = ..., time_us: _Optional[int] = ..., steady_us: _Optional[int] = ..., settings: _Optional[_Mapping[str, str]] = ..., other_settings: _Optional[_Mapping[str, str]] = ..., is_open: bool = ..., has_client_tls: bool = ..., has_member_tls: bool = ..., has_users: bool = ..., two_clusters: _Optional[_Iterable[str]] = ..., ignored_force: _Optional[str] = ..., awaits_users: bool = ..., deployment: _Optional[_Union[Deployment, _Mapping]] = ..., missing_packages: _Optional[str] = ..., recent: _Optional[_Mapping[str, float]] = ..., latest: _Optional[_Mapping[str, float]] = ...) -> None: ...
+    untrusted_members: _containers.ScalarMap[int, str]
+    def __init__(self, metrics: _Optional[_Mapping[str, float]] = ..., time_us: _Optional[int] = ..., steady_us: _Optional[int] = ..., settings: _Optional[_Mapping[str, str]] = ..., other_settings: _Optional[_Mapping[str, str]] = ..., is_open: bool = ..., has_client_tls: bool = ..., has_member_tls: bool = ..., has_users: bool = ..., two_clusters: _Optional[_Iterable[str]] = ..., ignored_force: _Optional[str] = ..., awaits_users: bool = ..., deployment: _Optional[_Union[Deployment, _Mapping]] = ..., missing_packages: _Optional[str] = ..., recent: _Optional[_Mapping[str, float]] = ..., latest: _Optional[_Mapping[str, float]] = ..., untrusted_members: _Optional[_Mapping[int, str]] = ...) -> None: ...
 
 class Deployment(_message.Message):
     __slots__ = ("may_found", "has_member_port", "requires_certificates", "member_address", "correct_port", "memory_bytes", "backup_time", "is_in_container", "derived_settings")
@@ -1099,20 +1108,22 @@ class FoundReply(_message.Message):
 class RelayRequest(_message.Message):
     __slots__ = ("begin", "message", "half_close")
     class Begin(_message.Message):
-        __slots__ = ("path", "token", "common_name", "host", "client", "user_agent")
+        __slots__ = ("path", "token", "common_name", "host", "client", "user_agent", "refusal")
         PATH_FIELD_NUMBER: _ClassVar[int]
         TOKEN_FIELD_NUMBER: _ClassVar[int]
         COMMON_NAME_FIELD_NUMBER: _ClassVar[int]
         HOST_FIELD_NUMBER: _ClassVar[int]
         CLIENT_FIELD_NUMBER: _ClassVar[int]
         USER_AGENT_FIELD_NUMBER: _ClassVar[int]
+        REFUSAL_FIELD_NUMBER: _ClassVar[int]
         path: str
         token: bytes
         common_name: str
         host: str
         client: bytes
         user_agent: bytes
-        def __init__(self, path: _Optional[str] = ..., token: _Optional[bytes] = ..., common_name: _Optional[str] = ..., host: _Optional[str] = ..., client: _Optional[bytes] = ..., user_agent: _Optional[bytes] = ...) -> None: ...
+        refusal: str
+        def __init__(self, path: _Optional[str] = ..., token: _Optional[bytes] = ..., common_name: _Optional[str] = ..., host: _Optional[str] = ..., client: _Optional[bytes] = ..., user_agent: _Optional[bytes] = ..., refusal: _Optional[str] = ...) -> None: ...
     BEGIN_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     HALF_CLOSE_FIELD_NUMBER: _ClassVar[int]

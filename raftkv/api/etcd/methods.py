@@ -23,7 +23,8 @@ RANGE_STREAM: Final = "/etcdserverpb.KV/RangeStream"
 """It differs from Range only in that its response may be divided into several messages."""
 LOGIN: Final = "/etcdserverpb.Auth/Authenticate"
 _OPEN: Final = (LOGIN, "/etcdserverpb.Cluster/MemberList")
-"""The methods that need no user, as in the version of etcd that a node reports."""
+"""The methods that need no user, as in the version of etcd that a node reports. But outside the trusted networks,
+MemberList needs one."""
 LONG: Final = ("/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign")
 """Calls of these methods may wait for other clients for ever. They have a limit of their own: otherwise they could use
 up the limit of concurrent calls, and an Unlock would have to wait for them."""
@@ -61,8 +62,12 @@ class UnaryMethod:
                 call.respond(stream_message(data) if self._is_streamed else data)
 
         has_users = self._callers.state.auth.enabled
-        if not has_users and self._callers.needs_init:
-            self._guard.admit(call)
+        if not has_users:
+            # A login is possible from anywhere: this member may not know yet that authentication is on.
+            if self._path != LOGIN or self._callers.needs_init:
+                self._callers.admit(cast(Any, call))
+        elif self._is_open and self._path != LOGIN and self._callers.refusal(cast(Any, call), reads_data=False):
+            self._guard.identify(self._path, call)
         if self._is_open or not has_users:
             # Record only the name of an existing user: any other name may be a password.
             if self._path == LOGIN and request.name in self._callers.state.auth.users:

@@ -54,7 +54,7 @@ class Http2Exchange:
         body, self._body = bytes(self._body), bytearray()
         call = self._call
         request = HttpRequest(
-            head.method.decode(), path, query, body, head.headers, call.common_name, call.return_ticket
+            head.method.decode(), path, query, body, head.headers, call.common_name, call.return_ticket, call.source
         )
         self._handle(request, Response(self, self._is_head, self._cors(request)))
 

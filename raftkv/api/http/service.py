@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 from functools import partial
+from typing import Final
 
 from raftkv.api.admission import KINDS
 from raftkv.api.etcd_names import cluster_version
@@ -17,16 +18,22 @@ from raftkv.api.http.origins import Origins, is_from_browser, names_one_of
 from raftkv.api.http.probes import Probes
 from raftkv.api.http.queue_metrics import MAX_LABELS, of_locks, of_queues, read_locks, read_queues
 from raftkv.api.http.schedule_metrics import of_schedules, read_schedules
-from raftkv.api.http.session import MAX_BODY_BYTES, Handle, Http1Connection, HttpRequest, Response
+from raftkv.api.http.session import MAX_BODY_BYTES, Handle, Http1Connection, HttpCaller, HttpRequest, Response
 from raftkv.api.ports import ONLY_FOR_MEMBERS
+from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Call, Receiver
 from raftkv.rpc.connection import ServerConnection
+from raftkv.rpc.errors import RpcError
 from raftkv.rpc.methods import Methods
 from raftkv.rpc.sockets.ports import Audience, Port
 from raftkv.rpc.sockets.system import descriptor_limit
 from raftkv.rpc.tls.secure_socket import SecureSocket
 from raftkv.server.observation.request_log import REFUSED
 from raftkv.server.server import Server
+
+_WITHOUT_USER: Final = frozenset(["/", "/metrics", "/debug/vars"])
+"""The pages that do not check their caller themselves, and are closed to strangers. The health checks are open to all,
+and so is /version, which etcd's clients read before they log in."""
 
 
 class HttpApi:
@@ -119,12 +126,27 @@ class HttpApi:
             response.respond(405, b"Method Not Allowed\n", "text/plain")
         elif (refusal := self._server.admission.refusal(kind)) is not None:
             response.respond(503, json.dumps({"error": refusal.details}).encode())
-        else:
+        elif request.path not in _WITHOUT_USER or self._admit(request, response):
             page(request, response)
 
-    def _show_metrics(self, _: HttpRequest, response: Response, is_for_operators: bool = False) -> None:
+    def _admit(self, request: HttpRequest, response: Response) -> bool:
+        """Return whether the request for a page that needs no user comes from a trusted source. If not, it has been
+        refused."""
+        callers = self._server.callers
+        caller = HttpCaller(request)
+        try:
+            callers.admit_observer(caller)
+            if request.path == "/" and not callers.state.auth.enabled:  # the page would only ask for a login
+                callers.refuse_stranger(caller)
+        except RpcError as refusal:
+            status = 503 if refusal.code is StatusCode.UNAVAILABLE else 403
+            response.respond(status, f"{refusal.details}\n".encode(), "text/plain")
+            return False
+        return True
+
+    def _show_metrics(self, request: HttpRequest, response: Response, is_for_operators: bool = False) -> None:
         # The metrics need no login, and the name of a queue or schedule would reveal a part of protected keys.
-        shows_names = is_for_operators or self._server.callers.is_open
+        shows_names = is_for_operators or self._server.callers.is_open_to(HttpCaller(request))
         queues = self._named_queues if shows_names else self._unnamed_queues
         text = self._metrics.text(shows_names) + exposition.page(queues.collect())
         response.respond(200, text.encode(), "text/plain; version=0.0.4; charset=utf-8")

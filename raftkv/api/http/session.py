@@ -12,6 +12,7 @@ import h11
 from raftkv.rpc.connection import ServerConnection
 from raftkv.rpc.counting.limits import TOO_MUCH, GateTicket, RequestGate
 from raftkv.rpc.sockets.accounts import Account
+from raftkv.rpc.sockets.sources import Source
 
 MAX_BODY_BYTES: Final = 4 << 20
 _PAUSED_BYTES: Final = 192 << 10
@@ -30,6 +31,7 @@ class HttpRequest(NamedTuple):
     """The common name in the client's certificate; empty if it has presented none."""
     release_body: Callable[[], None] = lambda: None
     """Reports that the body has been converted, before the response. Other large requests may then arrive."""
+    source: Source = Source("")
 
 
 class HttpCaller:
@@ -40,6 +42,7 @@ class HttpCaller:
 
     def __init__(self, request: HttpRequest) -> None:
         self._headers = dict(request.headers)
+        self.source = request.source
         # Ignore the certificate if a web page makes the request, since a browser presents its user's certificate for
         # the pages of any site. Requests of pages have the header `Origin`. A GET of the node's own page has none, so
         # that page sends the header `Raftkv-Page` with all its requests.
@@ -292,7 +295,10 @@ class Http1Connection:
         self._resume()  # a short body may have arrived with its head
         body, self._body = bytes(self._body), bytearray()
         release = partial(self._release, self._ticket)
-        request = HttpRequest(method, path, query, body, self._request.headers, self.connection.common_name, release)
+        client = self.connection
+        request = HttpRequest(
+            method, path, query, body, self._request.headers, client.common_name, release, client.source
+        )
         response = self._response = Response(self, method == "HEAD", self._cors(request))
         self._handle(request, response)
 

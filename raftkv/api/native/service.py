@@ -98,6 +98,7 @@ class NativeApi:
 
     def _identify(self, path: str, request: Message, call: Call) -> Caller:
         if self._callers.is_joining(call) and request in _OF_JOINING:
+            self._callers.admit_member(call)
             return self._callers.this_member()
         return self._guard.identify(path, call)
 
@@ -106,7 +107,7 @@ class NativeApi:
 
     def _status(self, request: wire.StatusRequest, call: Call) -> wire.StatusReply:
         caller = None
-        if not (self._tokens.is_for_status(call.metadata("token")) or self._only_redirects(request)):
+        if not (self._tokens.is_for_status(call.metadata("token")) or self._only_redirects(request, call)):
             caller = self._identify(_STATUS, request, call)
         if request.backup_stored and caller and caller.rights.is_root:
             self.context.host.monitor.note_backup()
@@ -120,13 +121,16 @@ class NativeApi:
             reply.certificates.is_denied = True
         return reply
 
-    def _only_redirects(self, request: wire.StatusRequest) -> bool:
-        """Whether to serve a plain request for the status without identifying the caller. A member under repair does
-        not have the users yet, but a client that knows only its address needs those of the others."""
+    def _only_redirects(self, request: wire.StatusRequest, call: Call) -> bool:
+        """Whether to serve a request for the status without identifying the caller. A member under repair does not
+        have the users yet, but a client that knows only its address needs those of the others."""
         host = self.context.host
-        if not self._callers.needs_init or host.state.auth.enabled or request != wire.StatusRequest():
+        callers = self._callers
+        if host.state.auth.enabled or host.status().has_caught_up or callers.refusal(call, reads_data=False):
             return False
-        return bool(host.membership.cluster_id) and not host.status().has_caught_up
+        if callers.needs_init:
+            return request == wire.StatusRequest() and bool(host.membership.cluster_id)
+        return bool(callers.refusal(call)) and not callers.is_joining(call)
 
     def _begin_stream(self, call: Call) -> Receiver:
         caller = self._guard.identify(stream_requests.PATH, call)

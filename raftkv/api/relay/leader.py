@@ -17,6 +17,7 @@ from raftkv.rpc.errors import RpcError, no_effect
 from raftkv.rpc.headers import RequestHeaders
 from raftkv.rpc.messages import HEAD_BYTES
 from raftkv.rpc.sockets.ports import Audience, Port
+from raftkv.rpc.sockets.sources import Source
 from raftkv.server.limits import ONLY_MEMBERS, invalid
 from raftkv.server.server import Server
 from raftkv.wire import raft_pb2 as wire
@@ -34,6 +35,7 @@ class IncomingRelay:
         self._may_vouch = server.callers.is_member(call)
         if not self._may_vouch and (server.callers.needs_proof() or server.host.state.auth.enabled):
             raise ONLY_MEMBERS.new()
+        server.callers.admit_member(call)
         try:
             server.host.membership.check_cluster(call.request.fields)
         except MisdirectedRequest as error:
@@ -101,6 +103,7 @@ class _RelayedCall:
         self._call = call
         self.path = begin.path
         self.common_name = common_name
+        self.source = Source(begin.host, relayed_refusal=begin.refusal)
         fields = {b"token": begin.token, HEADER.encode(): begin.client, b"user-agent": begin.user_agent}
         self.request = RequestHeaders(begin.path, None, "identity", fields)
 

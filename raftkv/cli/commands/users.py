@@ -79,10 +79,10 @@ def authentication(client: Client, action: bytes = b"", force: bool = False) -> 
     match _name_of(action):
         case "ON":
             client.users.enable(force=force)
-        case _ if force:
-            raise UsageError("--force belongs to AUTH ON")
         case "OFF":
-            client.users.disable()
+            client.users.disable(force=force)
+        case _ if force:
+            raise UsageError("--force belongs to AUTH ON and AUTH OFF")
         case "STATUS":
             return client.users.is_enabled()
         case _:

@@ -368,7 +368,9 @@ DETAILS: Final[Mapping[str, Details]] = {
             "AUTH ON": "require clients to log in; first add the user root, which then gets the role root",
             "AUTH ON --force": "do so even if a client could act as a member, because the members have neither TLS "
             "nor a port of their own",
-            "AUTH OFF": "disable authentication, so that all clients have full access",
+            "AUTH OFF": "disable authentication, so that all clients that the nodes admit have full access",
+            "AUTH OFF --force": "do so even if the nodes would then refuse this client, because it has no certificate "
+            "or is outside their trusted networks",
             "AUTH STATUS": "print 1 if authentication is enabled",
         }
     ],

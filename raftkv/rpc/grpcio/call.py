@@ -26,6 +26,7 @@ from raftkv.rpc.headers import RequestHeaders, shortened
 from raftkv.rpc.loop import Loop
 from raftkv.rpc.sockets.accounts import MEMBERS, Account
 from raftkv.rpc.sockets.ports import SHARED
+from raftkv.rpc.sockets.sources import Source
 from raftkv.rpc.tls.names import Certificate
 
 _Response = tuple[bytes, Callable[[], None] | None]
@@ -53,6 +54,9 @@ class GrpcioCall:
         self.common_name = b"".join(self._shown("x509_common_name")).decode(errors="replace")
         self.is_ending = self.is_over = False
         self._peer = unquote(context.peer().partition(":")[2])
+        has_certificate = bool(self._shown("x509_pem_cert"))
+        has_tls = b"ssl" in self._shown("transport_security_type")
+        self.source = Source(self._peer.rpartition(":")[0], has_certificate, has_tls and not has_certificate)
         self._began = time.monotonic()
         self._context = context
         self._loop = loop

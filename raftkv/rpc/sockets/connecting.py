@@ -16,9 +16,10 @@ import os
 import re
 import socket
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
+from ipaddress import ip_address
 from typing import Any, Final
 from weakref import WeakSet
 
@@ -66,7 +67,7 @@ def connect(place: tuple[str, int], seconds: float) -> socket.socket:
     """Return a non-blocking connection to the host and port. `seconds` is the limit for all attempts together. Raises
     OSError or UnicodeError."""
     deadline = monotonic() + seconds
-    connected = _race(_names.resolve(*place, seconds), deadline)
+    connected = _race(_with_sources(_names.resolve(*place, seconds)), deadline)
     try:
         _names.latest[place] = connected.getpeername()[0], True
     except OSError:  # the server has closed the connection already
@@ -85,6 +86,29 @@ def avoid(address: str, peer: str = "") -> None:
         _names.latest[host, int(port)] = latest, False
 
 
+def connect_from(hosts: Iterable[str]) -> None:
+    """Let this process's connections to other machines come from one of these IP addresses, if this machine has it.
+    Otherwise a machine with several addresses chooses by its routes. Names and loopback addresses are ignored."""
+    global _sources
+    sources: dict[int, str] = {}
+    for host in map(system_host, hosts):
+        with suppress(ValueError):
+            if not (address := ip_address(host)).is_loopback and not address.is_unspecified:
+                sources.setdefault(socket.AF_INET6 if address.version == 6 else socket.AF_INET, host)
+    _sources = sources
+
+
+def _with_sources(places: list[SocketAddress]) -> list[tuple[SocketAddress, str]]:
+    """Pair each address with the IP address to connect from, which is empty if the system chooses. The system's choice
+    is tried too, since a machine may have an address from which it can't send, such as a load balancer's."""
+    attempts = []
+    for place in places:
+        source = _sources.get(place[0])
+        if source and not ip_address(place[4][0]).is_loopback:
+            attempts.append((place, source))
+    return [*attempts, *((place, "") for place in places)]
+
+
 def resolves_slowly(address: str) -> bool:
     """Whether the latest lookup for `host:port` was slow, so that a connection may have failed only for that reason."""
     host, _, port = address.rpartition(":")
@@ -97,7 +121,7 @@ def system_host(host: str) -> str:
     return re.sub(r"%25(?=\D)", "%", host.strip("[]"))
 
 
-def _race(places: list[SocketAddress], deadline: float) -> socket.socket:
+def _race(places: list[tuple[SocketAddress, str]], deadline: float) -> socket.socket:
     failure: OSError = TimeoutError()
     head_start = min(_HEAD_START_S, (deadline - monotonic()) / len(places))
     attempts: dict[int, socket.socket] = {}
@@ -107,7 +131,7 @@ def _race(places: list[SocketAddress], deadline: float) -> socket.socket:
             if places and (now >= next_at or not attempts):
                 next_at = now + head_start
                 try:
-                    attempt = _begin(places.pop(0))
+                    attempt = _begin(*places.pop(0))
                 except OSError as error:  # for example, this machine has no IPv6
                     failure = error
                     next_at = 0.0
@@ -129,13 +153,15 @@ def _race(places: list[SocketAddress], deadline: float) -> socket.socket:
             attempt.close()
 
 
-def _begin(place: SocketAddress) -> socket.socket:
+def _begin(place: SocketAddress, source: str) -> socket.socket:
     family, kind, protocol, _, address = place
     with _reporting_guards():
         attempt: socket.socket = for_this_thread(socket, "socket")(family, kind, protocol)
         try:
             attempt.setblocking(False)
             prepare_to_connect(attempt, address[0])
+            if source:
+                attempt.bind((source, 0))
             attempt.connect(address)  # not `connect_ex`, which guards do not check
         except (BlockingIOError, InterruptedError):
             pass  # the handshake goes on
@@ -239,6 +265,8 @@ def _look_up(host: str, port: int, flags: int = 0) -> list[SocketAddress]:
 
 
 _names = _Names()
+_sources: dict[int, str] = {}
+"""Address family -> the IP address to connect from (`connect_from`)."""
 _connections: Final = WeakSet[socket.socket]()
 
 

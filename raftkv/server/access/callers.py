@@ -8,14 +8,17 @@ from __future__ import annotations
 import hmac
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Final, Protocol
 
-from raftkv.peers.membership import JOINING, MEMBER_HEADER
+from raftkv.peers.membership import CLUSTER_HEADER, JOINING, MEMBER_HEADER
 from raftkv.protocol.errors import USER_EMPTY
 from raftkv.protocol.key_ranges import prefix_range, quoted
 from raftkv.protocol.operations import DENIED
 from raftkv.rpc.errors import RpcError
+from raftkv.rpc.sockets.sources import Source
 from raftkv.server.access.permissions import Permission, WriteKeys
+from raftkv.server.access.strangers import Strangers
 from raftkv.server.failures import AUTH_ENABLED, INVALID_TOKEN, ONLY_ADMINISTRATOR, PERMISSION_DENIED
 from raftkv.state.auth.auth import NO_AUTH, ROOT, Auth
 from raftkv.state.auth.rights import Rights
@@ -42,6 +45,9 @@ class CallCredentials(Protocol):
     def is_member(self) -> bool:
         """Whether the client has proved by its certificate that it is a member."""
 
+    @property
+    def source(self) -> Source: ...
+
     def metadata(self, name: str) -> str:
         """A header of the call; empty if there is none."""
 
@@ -60,8 +66,9 @@ class Caller:
     is_unchecked: bool = False
     """Whether the call began while authentication was off. Such a caller may do anything, but only until authentication
     is enabled."""
-    needs_users: bool = False
-    """Whether the caller loses all rights, instead of gaining them, if authentication is disabled (`Callers.admit`)."""
+    lockout: Callable[[], str] = field(default=str, repr=False, compare=False)
+    """Returns why the caller loses all rights, instead of gaining them, if authentication is disabled
+    (`Callers.admit`); empty if it does not."""
 
     @property
     def roles(self) -> frozenset[str]:
@@ -92,8 +99,8 @@ class Caller:
             raise denied(AUTH_ENABLED)
         if self.is_unchecked or auth is self.auth:
             return self
-        if self.needs_users and not auth.enabled:
-            raise denied(PERMISSION_DENIED, f"{DENIED}: {ONLY_ADMINISTRATOR.details}")
+        if not auth.enabled and (reason := self.lockout()):
+            raise PERMISSION_DENIED.new(details=f"{PERMISSION_DENIED.details}: {reason}", denial=f"{DENIED}: {reason}")
         if not self.name or not auth.enabled:
             return replace(self, rights=_ALL, auth=auth)
         rights = auth.rights(self.name)
@@ -140,10 +147,12 @@ class Callers:
         needs_proof: Callable[[], bool] = lambda: False,
         cert_login: bool = True,
         needs_init: bool = False,
+        strangers: Strangers | None = None,
     ) -> None:
         """`user_of` returns the user of a token, or why the token is not valid. `cert_login` says whether the common
-        name in a client's certificate identifies a user."""
+        name in a client's certificate identifies a user. Without `strangers`, all sources are trusted."""
         self._cert_login = cert_login
+        self._strangers = strangers
         self.needs_init = needs_init
         self.state = state
         self._user_of = user_of
@@ -171,17 +180,53 @@ class Callers:
 
     @property
     def is_open(self) -> bool:
-        """Whether every client may do everything."""
-        return not (self.needs_init or self.state.auth.enabled)
+        """Whether every client in a trusted network may do everything."""
+        needs_certificates = self._strangers is not None and self._strangers.needs_certificates
+        return not (self.needs_init or needs_certificates or self.state.auth.enabled)
+
+    def is_open_to(self, call: CallCredentials) -> bool:
+        """Whether this client may do everything, without a user."""
+        return not (self.needs_init or self.state.auth.enabled or self.refusal(call))
 
     def admit(self, call: CallCredentials) -> None:
-        """Check a call that has no user because authentication is off. With FOUNDING = init, raise RpcError unless it
-        comes from the administrator or from a member."""
-        if self._needs_users(call):
+        """Check a call that has no user because authentication is off. Raises RpcError unless it has a certificate or
+        a trusted source. With FOUNDING = init, it has to come from the administrator or from a member."""
+        if self.needs_init and self._needs_users(call):
             raise ONLY_ADMINISTRATOR.new()
+        if self._strangers is not None and self._strangers.refusal(call.source):
+            if call.metadata(CLUSTER_HEADER):  # a member passes a request on
+                self.admit_member(call)
+            self.refuse_stranger(call)
+
+    def refusal(self, call: CallCredentials, reads_data: bool = True) -> str:
+        """See `Strangers.refusal`."""
+        return "" if self._strangers is None else self._strangers.refusal(call.source, reads_data)
+
+    def refuse_stranger(self, call: CallCredentials) -> None:
+        """Raise RpcError if there is a `refusal`."""
+        if self._strangers is not None and (reason := self.refusal(call)):
+            raise self._strangers.refuse_client(call.source, reason)
+
+    def admit_observer(self, call: CallCredentials) -> None:
+        """Check a call that shows no data and needs no user, such as one for the metrics. Raises RpcError unless it
+        has a certificate, a login or a trusted source."""
+        if self._strangers is not None and (reason := self.refusal(call, reads_data=False)):
+            token = _token_of(call)
+            if not (token and self.state.auth.enabled and isinstance(self._user_of(token), str)):
+                raise self._strangers.refuse(call.source, reason)
+
+    def admit_member(self, call: CallCredentials, member: int = 0) -> None:
+        """Check the source of a call that claims to be a member's. See `Strangers.admit_member`."""
+        if self._strangers is not None and not call.is_member:
+            self._strangers.admit_member(call.source, member, self.is_joining(call))
 
     def _needs_users(self, call: CallCredentials) -> bool:
         return self.needs_init and not call.is_member and call.common_name != ROOT
+
+    def _lockout_of(self, call: CallCredentials) -> Callable[[], str]:
+        if self._needs_users(call):
+            return lambda: ONLY_ADMINISTRATOR.details
+        return str if self._strangers is None else partial(self._strangers.refusal, call.source)
 
     def name_for_limits(self, call: CallCredentials) -> str:
         """Return the user under whose name the call is counted for limits and reports; empty if there is none. All
@@ -199,10 +244,11 @@ class Callers:
             self.admit(call)
             return self.unchecked
         if self.is_member(call):
+            self.admit_member(call)
             return Caller("", _ALL, auth, self.state)
-        token = call.metadata("token") or call.metadata("authorization")
+        token = _token_of(call)
         certified = call.common_name if self._cert_login else ""
-        name = self._user_of(token.removeprefix(_BEARER)) if token else certified or USER_EMPTY
+        name = self._user_of(token) if token else certified or USER_EMPTY
         if isinstance(name, RpcError):
             raise denied(name)
         rights = auth.rights(name)
@@ -211,7 +257,11 @@ class Callers:
         if rights is None:
             raise denied(PERMISSION_DENIED, f"{DENIED}: the certificate names {quoted(name.encode())}, who is no user")
         password = auth.users[name].password if token else None
-        return Caller(name, rights, auth, self.state, password, needs_users=self._needs_users(call))
+        return Caller(name, rights, auth, self.state, password, lockout=self._lockout_of(call))
+
+
+def _token_of(call: CallCredentials) -> str:
+    return (call.metadata("token") or call.metadata("authorization")).removeprefix(_BEARER)
 
 
 def proof_of_membership(auth: Auth) -> tuple[tuple[str, str], ...]:

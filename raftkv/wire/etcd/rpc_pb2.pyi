@@ -800,8 +800,10 @@ class AuthEnableRequest(_message.Message):
     def __init__(self, strict: bool = ...) -> None: ...
 
 class AuthDisableRequest(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("strict",)
+    STRICT_FIELD_NUMBER: _ClassVar[int]
+    strict: bool
+    def __init__(self, strict: bool = ...) -> None: ...
 
 class AuthStatusRequest(_message.Message):
     __slots__ = ()
