@@ -50,7 +50,9 @@ class CheckedWatchStream(WatchStream):
     def _create(self, request: WatchCreateRequest) -> None:
         meter = CallMeter(self._traffic, self._client, "watch", request)
         try:
-            if not self._callers.is_open:  # authentication may have been disabled since the call began
+            if not self._callers.state.auth.enabled:  # it has been disabled since the call began
+                self._callers.admit(self._client)
+            else:
                 caller = meter.caller = self._callers.identify(self._client)
                 caller.require(permissions_of(request))
                 self._caller = caller
@@ -69,7 +71,7 @@ class CheckedWatchStream(WatchStream):
 
     def _check(self) -> None:
         auth = self._callers.state.auth
-        for watcher in [*self._watchers.values()] if auth.enabled or self._callers.needs_init else ():
+        for watcher in [*self._watchers.values()] if auth.enabled or self._caller is not None else ():
             try:
                 # There is no caller yet if all watches were created while authentication was disabled.
                 self._caller = self._callers.identify(self._client) if self._caller is None else self._caller.renewed()
