@@ -7,10 +7,11 @@ import hashlib
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from datetime import timedelta
 from functools import lru_cache
 from typing import Any, Final, TypeVar
 
-from raftkv import Client, Error, NotApplied
+from raftkv import Client, Error, NotApplied, WrongValue
 from raftkv.client import internal
 from raftkv.contrib.redirection import fixture_url, redirected
 from raftkv.contrib.settings import LOG as LOG
@@ -26,7 +27,9 @@ _REMIND_S: Final = 60.0
 _LONGEST_KEY: Final = 900
 """The length in bytes from which `fitting` shortens a key. It leaves room for a suffix within the default
 MAX_KEY_BYTES."""
-_LASTING: Final = ("INVALID_ARGUMENT", "PERMISSION_DENIED", "UNAUTHENTICATED", "RESOURCE_EXHAUSTED", "UNIMPLEMENTED")
+INCURABLE: Final = ("INVALID_ARGUMENT", "OUT_OF_RANGE", "ALREADY_EXISTS", "UNIMPLEMENTED")
+"""The codes of errors that the same call gets again, however long the caller waits."""
+_LASTING: Final = (*INCURABLE, "PERMISSION_DENIED", "UNAUTHENTICATED", "RESOURCE_EXHAUSTED")
 """The codes of errors that do not mean an outage. A full store is among them: it does not drain while its workers
 wait."""
 _Key = tuple[str, str | None]
@@ -160,8 +163,15 @@ def fitting(key: str) -> bytes:
     return data if len(data) < _LONGEST_KEY else data[: _LONGEST_KEY - 64] + hashlib.sha256(data).hexdigest().encode()
 
 
+def storable(ttl: T) -> T | int:
+    """Shorten a time to live to the longest that the cluster stores. Programs for Redis write ten nines for "for ever".
+    Any other value is returned as it is, for the client to check."""
+    seconds = ttl.total_seconds() if isinstance(ttl, timedelta) else ttl
+    return internal.MAX_TTL_S if isinstance(seconds, int | float) and seconds > internal.MAX_TTL_S else ttl
+
+
 def is_outage(error: BaseException) -> bool:
-    if not isinstance(error, Error) or isinstance(error, ClusterReplaced):
+    if not isinstance(error, Error) or isinstance(error, ClusterReplaced | WrongValue):
         return False
     return error.code not in _LASTING and not has_test_ended(error)
 

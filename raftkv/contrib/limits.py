@@ -18,7 +18,7 @@ from limits.aio import storage as aio
 from limits.storage import base
 
 from raftkv import Client, Delete, Entry, Error
-from raftkv.contrib.common import SharedClient, fitting
+from raftkv.contrib.common import SharedClient, fitting, storable
 
 __all__ = ["AsyncStorage", "Storage"]
 
@@ -46,7 +46,7 @@ class Storage(base.Storage, base.MovingWindowSupport, base.SlidingWindowCounterS
         return fitting(self._prefix + quote(key, errors="surrogatepass"))
 
     def incr(self, key: str, expiry: int, amount: int = 1) -> int:
-        return self._client.incr_window(self._key(key), expiry, amount)
+        return self._client.incr_window(self._key(key), storable(expiry), amount)
 
     def get(self, key: str) -> int:
         end = self._client.get(self._key(key), b"0")
@@ -79,7 +79,7 @@ class Storage(base.Storage, base.MovingWindowSupport, base.SlidingWindowCounterS
         prefix = self._key(key) + b"#hit/"
         now = time.time()  # taken before the write, which may outlast the window
         hit = prefix + uuid4().hex.encode()
-        revision = self._client.put(hit, f"{now} {amount}", ttl=expiry)
+        revision = self._client.put(hit, f"{now} {amount}", ttl=storable(expiry))
         if _moving_window(self._client.range(prefix=prefix, revision=revision), expiry, now)[1] <= limit:
             return True
         self._client.delete(hit)
@@ -95,9 +95,10 @@ class Storage(base.Storage, base.MovingWindowSupport, base.SlidingWindowCounterS
         if current + amount > room:
             return False
         counter = self._key(self.sliding_window_keys(key, expiry, now)[1])
-        if self._client.incr(counter, amount, ttl=2 * expiry) <= room:
+        ttl = storable(2 * expiry)
+        if self._client.incr(counter, amount, ttl=ttl) <= room:
             return True
-        self._client.incr(counter, -amount, ttl=2 * expiry)
+        self._client.incr(counter, -amount, ttl=ttl)
         return False
 
     def get_sliding_window(self, key: str, expiry: int) -> tuple[int, float, int, float]:

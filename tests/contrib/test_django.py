@@ -623,3 +623,14 @@ def test_worker_repeats_a_refused_acknowledgement(jobs, tmp_path, monkeypatch):
         monkeypatch.setattr("raftkv.contrib.django.task_backend.note_refusal", lambda _: refusal.close())
         backend.work("default", stop, stop.set, lambda *_: refusal.enter_context(shop.without_rights()))
         assert not any(stats.waiting or stats.running for stats in shop.root.queues().values())
+
+
+def test_timeout_that_means_for_ever_is_shortened(cache, client, prefix):
+    for_ever = 9_999_999_999
+    cache.set("set", 1, for_ever)
+    assert cache.add("added", 2, for_ever)
+    assert cache.set_many({"many": 3}, for_ever) == []
+    assert cache.touch("set", for_ever)
+    assert cache.set_if_exists("added", 4, for_ever)
+    ttls = [client.ttl(key) for key in client.keys(f"django/cache/{prefix}/")]
+    assert ttls == pytest.approx([9e9] * 3, abs=600)

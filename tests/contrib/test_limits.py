@@ -111,3 +111,9 @@ def test_storage_without_a_cluster_fails_as_limits_expects():
     for kind in strategies.STRATEGIES.values():
         with pytest.raises(StorageError):
             kind(storage).hit(LIMIT)
+
+
+@each_strategy
+def test_window_that_means_for_ever_is_accepted(url, options, strategy):
+    limiter = strategies.STRATEGIES[strategy](storage_from_string(url, **options))
+    assert [limiter.hit(parse("1 per 9999999999 seconds"), "ann") for _ in range(2)] == [True, False]

@@ -46,9 +46,11 @@ def _prepare_worker() -> None:
     from celery.worker.consumer import Mingle  # imported here, because only workers need it
 
     from raftkv.contrib.celery.guard import guard
+    from raftkv.contrib.celery.unusable import keep_unusable_tasks
 
     become_worker(partial(_stop_worker, _main_process()))
     signals.task_received.connect(guard)
+    keep_unusable_tasks()
     # Celery lets a new worker ask the others which tasks are revoked only with certain brokers. Add raftkv to them.
     if "raftkv" not in Mingle.compatible_transports:
         Mingle.compatible_transports.add("raftkv")

@@ -13,7 +13,7 @@ import re
 from typing import Any, Final
 
 from raftkv import AsyncClient, AsyncJob, Delete, NotApplied, NotHeld, Put
-from raftkv.client.internal import TAKES_PER_MOVE, despite_refusals
+from raftkv.client.internal import TAKES_PER_MOVE, despite_refusals, record_failure
 from raftkv.contrib.celery.calls import CONTROL_RESERVE
 from raftkv.contrib.common import LOG
 
@@ -53,10 +53,15 @@ async def move_to_end(client: AsyncClient, job: AsyncJob[bytes]) -> None:
     await _replace(client, job, queue.putting(job.value, chance.randint(1, 2), id=id, priority=priority))
 
 
-async def set_aside(client: AsyncClient, job: AsyncJob[bytes], reason: str) -> None:
+async def set_aside(
+    client: AsyncClient, job: AsyncJob[bytes], reason: str, failure: BaseException | None = None
+) -> None:
+    """Move the job to its queue's failed jobs. `reason` is logged, and FAILED shows `failure`."""
     id = first_id(job.id)
     if await _replace(client, job, Put(_key(job, FAILED, id), job.value)):
         LOG.warning("raftkv: job %s of the queue %r is set aside: %s", id, job.queue.decode(), reason)
+        if failure is not None:
+            await record_failure(job, id.encode(errors="surrogateescape"), earlier_attempts(job) + 1, failure)
 
 
 async def put_revision(client: AsyncClient, job: AsyncJob[bytes]) -> int | None:

@@ -21,11 +21,11 @@ from raftkv import Client, Election, Error
 from raftkv.client.internal import checked_ttl
 from raftkv.contrib.celery.beat_report import Report
 from raftkv.contrib.celery.beat_runs import LastRun, RunStore, as_datetime, microseconds
-from raftkv.contrib.celery.beat_standby import Standby
+from raftkv.contrib.celery.beat_standby import OtherApplication, Standby
 from raftkv.contrib.celery.beat_watchdog import Watchdog
 from raftkv.contrib.celery.calls import StoreFull
 from raftkv.contrib.celery.transport import Transport
-from raftkv.contrib.common import LOG, PAUSE_S, is_outage, shared_client
+from raftkv.contrib.common import LOG, PAUSE_S, is_outage, shared_client, storable
 
 
 class Scheduler(beat.Scheduler):
@@ -50,11 +50,12 @@ class Scheduler(beat.Scheduler):
         """Whether this process has resigned because it could not send, and has not reached the broker since."""
         self._is_ticking = False
         self._has_warned = False
+        self._must_exit = False
         super().__init__(*arguments, **options)
         transport_options = self.app.conf.broker_transport_options
         key_prefix = transport_options.get("key_prefix", "celery/")
         self._prefix = key_prefix + "beat/"
-        self._ttl = checked_ttl(transport_options.get("ttl", 10))
+        self._ttl = checked_ttl(storable(transport_options.get("ttl", 10)))
         self._standby = Standby(self.app, key_prefix)
         self._watchdog = Watchdog(self._ttl, self._has_standby, self._hand_over)
 
@@ -85,6 +86,10 @@ class Scheduler(beat.Scheduler):
                 raise
             self._warn(f"beat waits for the cluster: {error}")
             return PAUSE_S
+        except OtherApplication as error:
+            LOG.critical("raftkv: %s", error)
+            self._must_exit = True
+            raise SystemExit(1) from None
         finally:
             self._is_ticking = False
         if self._unsent:
@@ -127,6 +132,10 @@ class Scheduler(beat.Scheduler):
         if self._report is not None:
             self._report.close()
         super().close()
+        if self._must_exit:
+            # Celery takes the SystemExit of `tick` for a normal end, and prints a traceback for any other exception.
+            self._must_exit = False
+            raise SystemExit(1)
 
     @property
     def _client(self) -> Client:

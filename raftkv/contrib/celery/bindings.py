@@ -25,7 +25,7 @@ from raftkv.client.internal import end_lease, has_lease, run_on_store, timed_wai
 from raftkv.contrib.celery.attempts import FAILED, JOBS
 from raftkv.contrib.celery.broker import Broker
 from raftkv.contrib.celery.calls import Purpose, StoreFull, call, unless_full, write
-from raftkv.contrib.common import LOG, PAUSE_S
+from raftkv.contrib.common import LOG, PAUSE_S, storable
 
 _ALIVE: Final = b"/alive"
 _CACHE_S: Final = 10
@@ -232,7 +232,7 @@ class Bindings:
 
 def _lease_ttl(expires: float) -> float:
     # Add two intervals: a consumer may stop up to one interval after its last renewal, and renewals take time too.
-    return expires + 2 * _renewal_interval(expires)
+    return storable(expires + 2 * _renewal_interval(expires))
 
 
 def _renewal_interval(expires: float) -> float:

@@ -12,12 +12,14 @@ from enum import Enum, auto
 from functools import partial, wraps
 from typing import Any, Final, TypeVar
 
-from celery import current_app, current_task
+from celery import current_task
+from celery._state import _task_stack
 from celery.exceptions import SoftTimeLimitExceeded
 from kombu.exceptions import OperationalError
 
 from raftkv import Client, Error
 from raftkv.contrib.common import (
+    INCURABLE,
     LOG,
     PAUSE_S,
     ClusterReplaced,
@@ -66,11 +68,11 @@ class Purpose(Enum):
 
 
 def call(function: Callable[..., T], *arguments: Any, **options: Any) -> T:
-    """Make an idempotent call. Within a task it outlasts an outage, an overload, a refusal and a full store, since
-    Celery would drop the task's result, its retry or the rest of its chain. Elsewhere it raises, and Celery's
-    settings decide whether it is repeated."""
+    """Make an idempotent call. Within a worker's task it outlasts an outage, an overload, a refusal and a full
+    store, since Celery would drop the task's result, its retry or the rest of its chain. Elsewhere it raises, and
+    Celery's settings decide whether it is repeated."""
     attempt = partial(_call_unless_full, partial(function, *arguments, **options))
-    return _despite_time_limit(_wait_until_accepted, attempt) if current_app.current_worker_task else attempt()
+    return _despite_time_limit(_wait_until_accepted, attempt) if _runs_task() else attempt()
 
 
 def await_client(url: str, **options: Any) -> Client:
@@ -91,18 +93,29 @@ def await_client(url: str, **options: Any) -> Client:
     return call(attempt)
 
 
+def _runs_task() -> bool:
+    """Whether this thread runs a task that a worker has received.
+
+    Any program may call a task as a function or eagerly, and Celery's `current_task` shows these too. A received task
+    may also make such calls, so the outermost request decides.
+    """
+    requests = (request for task in _task_stack.stack for request in task.request_stack.stack)
+    outermost = next(requests, None)
+    return outermost is not None and not (outermost.called_directly or outermost.is_eager)
+
+
 def _works_on_task() -> bool:
-    """Whether a worker is running a task or storing its final state. An eager task outside a worker does not count."""
-    return is_worker() and bool(current_app.current_worker_task or _ENDS_TASK.get())
+    """Whether a worker is running a task or storing its final state."""
+    return _runs_task() if current_task else is_worker() and _ENDS_TASK.get()
 
 
 def _call_unless_full(attempt: Callable[[], T]) -> T:
     try:
-        return _despite_time_limit(outlast, attempt) if current_task or _ENDS_TASK.get() else _once(attempt)
+        return _despite_time_limit(outlast, attempt) if _works_on_task() else _once(attempt)
     except ClusterReplaced as error:  # kombu would retry a heartbeat for ever, and the worker would never stop
         raise OperationalError(str(error)) from None
     except Error as error:
-        if error.code == "INVALID_ARGUMENT":  # kombu would take an `Error` for a lost connection, and retry for ever
+        if error.code in INCURABLE:  # kombu would take an `Error` for a lost connection, and retry for ever
             raise ValueError(str(error)) from None
         if error.code == "RESOURCE_EXHAUSTED":
             raise StoreFull(str(error)) from None
@@ -134,7 +147,7 @@ def write(purpose: Purpose, attempt: Callable[[int], T]) -> T | None:
             return None
         if purpose is Purpose.CONTROL:
             return call(attempt, CONTROL_RESERVE)
-        if current_app.current_worker_task or _ENDS_TASK.get():
+        if _runs_task() or _ENDS_TASK.get():
             return call(attempt, WORK_RESERVE)
         raise
 

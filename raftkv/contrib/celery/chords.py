@@ -23,7 +23,7 @@ from celery.result import GroupResult, allow_join_result
 from raftkv import Absent, Client, Delete, Entry, Get, NotApplied, Outcome, Put, Unchanged
 from raftkv.contrib.celery import pieces
 from raftkv.contrib.celery.calls import Purpose, Refused, StoreFull, call, write
-from raftkv.contrib.common import LOG
+from raftkv.contrib.common import LOG, storable
 
 
 class Chord:
@@ -36,7 +36,7 @@ class Chord:
         """The prefix of the chord's keys, as the backend's methods take it: without the backend's own prefix."""
         self._prefix = backend.prefix + self._name
         # Older releases of Celery lack `_chord_result_expires`.
-        self._ttl = getattr(backend, "_chord_result_expires", backend.expires) or None
+        self._ttl = storable(getattr(backend, "_chord_result_expires", backend.expires)) or None
         self._keys_with_ttl: list[bytes] = []
         """The keys that `_count` has written with a time to live, and not with a shared lease."""
 
@@ -107,7 +107,7 @@ class Chord:
         if lease and group_id == self._id and now < until and not pieces.name_of(value):
             with suppress(NotApplied):  # the lease has ended with its last key
                 return transact(lease=lease).reads
-        if outcome := transact(ttl=self._ttl and self._ttl + 1):
+        if outcome := transact(ttl=self._ttl and storable(self._ttl + 1)):
             backend.chord_lease = self._id, outcome.reads[0][0].lease, now + 1
             self._keys_with_ttl = [self._name + b"part/" + id, self._name + b"count"]
         return outcome.reads

@@ -12,6 +12,7 @@ from uuid import uuid4
 
 from raftkv import Client, Delete, Error, OutcomeUnknown, Put
 from raftkv.client.internal import POINTER, piece_keys
+from raftkv.contrib.common import storable
 from raftkv.contrib.eviction import check_pieces_fit
 
 T = TypeVar("T")
@@ -46,7 +47,7 @@ def store(
     check_pieces_fit(client, keys(prefix, pointer), len(value))
     try:
         for key, start in zip(keys(prefix, pointer), starts, strict=True):
-            piece = Put(key, value[start : start + _PIECE_BYTES], ttl=ttl and ttl + MARGIN_S)
+            piece = Put(key, value[start : start + _PIECE_BYTES], ttl=ttl and storable(ttl + MARGIN_S))
             client.transaction(then=piece, reserve=reserve)
         result = put(pointer)
     except Error as error:

@@ -24,8 +24,9 @@ from typing import Any, Final, TypeVar
 
 from kombu.utils import json
 
-from raftkv import AsyncClient, AsyncJob, AsyncQueueGroup, AsyncWatch, Delete, Error
+from raftkv import AsyncClient, AsyncJob, AsyncQueueGroup, AsyncWatch, Compacted, Delete, Error
 from raftkv.client.internal import (
+    MAX_TTL_S,
     Activity,
     Reporter,
     cluster_of,
@@ -85,6 +86,8 @@ class Delivery:
     """None for a broadcast."""
     arrived_at: float = field(default_factory=time.monotonic)
     is_dead_letter: bool = False
+    failure: BaseException | None = None
+    """Why the worker cannot run the task of a dead letter. None if a consumer has rejected it."""
     cluster_id: bytes | None = None
     """The cluster from which the job was taken. A restore from a backup changes the id."""
     token: int = 0
@@ -211,10 +214,11 @@ class Receiver:
             wait_s = self._flushed_at + _BATCH_WINDOW_S * min(len(self._held) / _FULL_BATCH, 1) - time.monotonic()
             self._loop.call_soon_threadsafe(self._loop.call_later, wait_s, self._flush)
 
-    def mark_dead_letter(self, tag: str) -> None:
+    def mark_dead_letter(self, tag: str, failure: BaseException | None = None) -> None:
         """Make `settle` move the job to the queue's failed jobs instead of deleting it."""
         if delivery := self._held.get(tag):
             delivery.is_dead_letter = True
+            delivery.failure = delivery.failure or failure
 
     def set_reporter(self, tag: str, reporter: Reporter) -> None:
         """Set the source of what the renewals of a job's lease report to the leader."""
@@ -379,7 +383,7 @@ class Receiver:
                 del self._held[delivery.tag]
                 self._move(delivery.job, attempts.move_to_end(self._client, delivery.job))
             elif len(self._held) > _MAX_HELD and (delay := int(delivery.countdown) - 1) > 0:
-                self.settle(delivery.tag, False, False, delay)
+                self.settle(delivery.tag, False, False, min(delay, MAX_TTL_S))  # the task keeps its ETA
             else:
                 inbox.append(delivery)
                 self.wake_connection()
@@ -420,7 +424,7 @@ class Receiver:
                         inbox.append(Delivery(name, json.loads(value)))
                         self.wake_connection()
             except Error as error:  # the worker was cut off for long, or the cluster was restored
-                if is_outage(error):
+                if is_outage(error) or isinstance(error, Compacted):
                     LOG.warning("raftkv: broadcasts of %s may have been missed: %s", exchange, error)
                 elif error.code == "RESOURCE_EXHAUSTED":  # too many watches; the worker can still run tasks
                     warn_once(f"broadcasts of {exchange} are missed until a watch is free: {error}")
@@ -473,7 +477,11 @@ class Receiver:
                     LOG.warning("raftkv: a task that is done may run again: %s", error)
 
         if delivery.job and delivery.is_dead_letter:
-            self._move(delivery.job, attempts.set_aside(self._client, delivery.job, "a consumer has rejected it"))
+            failure = delivery.failure
+            reason = (
+                f"this worker cannot run it ({type(failure).__name__})" if failure else "a consumer has rejected it"
+            )
+            self._move(delivery.job, attempts.set_aside(self._client, delivery.job, reason, failure))
         elif delivery.job:
             self._begin_settling(send(delivery.job))
 

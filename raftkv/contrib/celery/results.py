@@ -19,7 +19,7 @@ from raftkv.contrib.celery import pieces
 from raftkv.contrib.celery.calls import Purpose, await_client, call, ends_task, write
 from raftkv.contrib.celery.chords import Chord
 from raftkv.contrib.celery.redis_settings import warn_of_redis_settings
-from raftkv.contrib.common import is_outage
+from raftkv.contrib.common import is_outage, storable
 from raftkv.contrib.eviction import warn_of_eviction
 
 _POLL_S: Final = 0.05
@@ -63,6 +63,9 @@ class Backend(KeyValueStoreBackend):
 
     def as_uri(self, include_password: bool = False) -> str:
         return str(self.url) if include_password else re.sub(r"(://[^:]*:).*@", r"\1**@", self.url)
+
+    def prepare_expires(self, *arguments: Any, **options: Any) -> Any:
+        return storable(super().prepare_expires(*arguments, **options))
 
     def exception_safe_to_retry(self, exc: BaseException) -> bool:
         return is_outage(exc)
@@ -129,7 +132,7 @@ class Backend(KeyValueStoreBackend):
         def put_unless_final(data: bytes, reserve: int) -> bool:
             while True:
                 old = self.client.entry(name)
-                if old and (meta := self._whole(key, old.value)) and self.decode(meta)["status"] in states.READY_STATES:
+                if old and (meta := self._whole(key, old.value)) and self._is_final(meta):
                     return False
                 if not (old or reserve) and self.client.set_if_absent(name, data, ttl):  # cheaper than a transaction
                     return True
@@ -149,14 +152,19 @@ class Backend(KeyValueStoreBackend):
         else:
             self.set(key, value)
 
+    def _is_final(self, value: bytes) -> bool:
+        """Whether the task has ended. One that a worker did not know is only set aside, and may still run."""
+        meta = self.decode_result(value)
+        return meta["status"] in states.READY_STATES and not isinstance(meta["result"], exceptions.NotRegistered)
+
     def delete(self, key: bytes) -> None:
         call(self.client.transaction, then=[Delete(self.prefix + key), Delete(prefix=self._pieces_of(key))])
 
     def expire(self, key: bytes, value: float | None) -> None:
         def prolong(_: int) -> None:
             for name in pieces.keys(self._pieces_of(key), self.client.get(self.prefix + key)):
-                self.client.expire(name, value + pieces.MARGIN_S if value else None)
-            self.client.expire(self.prefix + key, value or None)
+                self.client.expire(name, storable(value + pieces.MARGIN_S) if value else None)
+            self.client.expire(self.prefix + key, storable(value) or None)
 
         write(Purpose.WORK, prolong)
 

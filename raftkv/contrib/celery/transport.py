@@ -40,7 +40,7 @@ from raftkv.contrib.celery.declarations import DEAD_LETTERS, effective_arguments
 from raftkv.contrib.celery.fixtures import Declarations, restore_workers_bindings
 from raftkv.contrib.celery.receiver import Delivery, Receiver
 from raftkv.contrib.celery.redis_settings import claim_queue, warn_of_redis_settings
-from raftkv.contrib.common import LOG, become_worker
+from raftkv.contrib.common import LOG, become_worker, storable
 from raftkv.contrib.redirection import current_test
 
 _MAX_INBOX: Final = 64
@@ -137,7 +137,7 @@ class Channel(virtual.Channel):
         own_ttl = None if "task" in message["headers"] else message["properties"].get("expiration")
         ttls = [max(float(ms) / 1000, 1) for ms in (own_ttl, declared.get("x-message-ttl")) if ms is not None]
         priority = self._priority(message, declared.get("x-max-priority"))
-        expires = None if DEAD_LETTERS in declared else min(ttls, default=None)
+        expires = None if DEAD_LETTERS in declared else storable(min(ttls, default=None))
         self._broker.put(queue, message, priority=priority, expires=expires)
 
     def _priority(self, message: dict[str, Any], highest: int | None) -> int:
@@ -241,6 +241,11 @@ class Channel(virtual.Channel):
             self._transport.receiver.mark_dead_letter(delivery_tag)
         self._settle(delivery_tag, is_done=not requeue, count_attempt=delivery_tag not in self._not_begun)
 
+    def note_unusable(self, delivery_tag: str, failure: BaseException) -> None:
+        """Set the message aside with this reason when Celery discards it."""
+        if delivery_tag in self._unacked:
+            self._transport.receiver.mark_dead_letter(delivery_tag, failure)
+
     def note_waiting(self, delivery_tag: str, reporter: Reporter) -> None:
         """Record that Celery has received the task. From now on, `reporter` supplies the task's state for the reports
         to the leader."""
@@ -342,7 +347,7 @@ class Transport(virtual.Transport):
         self.declarations = Declarations(self.broker.url, self.bindings, partial(bool, self._callbacks))
         client.declared_entities = self.declarations
         self._poll_s = _INBOX_TIMEOUT_S if FIXTURES.isolation is None else _TEST_POLL_S
-        self._ttl = client.transport_options.get("ttl", 10)
+        self._ttl = storable(client.transport_options.get("ttl", 10))
         limit = self._max_attempts = client.transport_options.get("max_attempts")
         if limit is not None and (type(limit) is not int or limit < 1):
             raise ValueError(f"the transport option max_attempts must be a whole number from 1 on, not {limit!r}")

@@ -26,7 +26,7 @@ from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
 from raftkv import Client, Error, NotApplied
 from raftkv.client.internal import put_if_exists
-from raftkv.contrib.common import LOG, SharedClient, fitting, is_outage, warn_once
+from raftkv.contrib.common import LOG, SharedClient, fitting, is_outage, storable, warn_once
 from raftkv.contrib.django.cache_quota import keep_quota, prefix_of
 from raftkv.contrib.django.checks import SENTRY_HINT, SENTRY_PROBLEM, breaks_sentry
 
@@ -120,7 +120,7 @@ class Cache(BaseCache):
     def get_backend_timeout(self, timeout: Any = DEFAULT_TIMEOUT) -> float | None:
         """The time to live; None: for ever; 0: the key expires at once."""
         seconds = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
-        return None if seconds is None else max(float(seconds), 0)
+        return None if seconds is None else storable(max(float(seconds), 0))
 
     @_in_outage()
     def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:

@@ -39,6 +39,7 @@ from raftkv.contrib.common import (
     is_refusal,
     note_refusal,
     outlast_refusals,
+    storable,
 )
 from raftkv.contrib.eviction import warn_of_eviction
 
@@ -85,8 +86,8 @@ class TaskBackend(BaseTaskBackend):
         super().__init__(alias, params)
         options = {name.lower(): value for name, value in self.options.items()}
         self._prefix = options.pop("key_prefix", "django/tasks/")
-        self._ttl = options.pop("ttl", 10)
-        self._result_ttl = options.pop("result_ttl", 24 * 3600)
+        self._ttl = storable(options.pop("ttl", 10))
+        self._result_ttl = storable(options.pop("result_ttl", 24 * 3600))
         self._max_attempts = options.pop("max_attempts", 5)
         on_commit = options.pop("enqueue_on_commit", params.get("ENQUEUE_ON_COMMIT"))
         self._awaited_database = on_commit if isinstance(on_commit, str) else on_commit and DEFAULT_DB_ALIAS

@@ -3,6 +3,7 @@
 from uuid import uuid4
 
 import pytest
+from celery.app.trace import build_tracer
 from kombu import Connection
 
 from tests.contrib.programs.celery_app import make_app
@@ -41,3 +42,17 @@ def connection(url, prefix):
 
 def jobs(client, prefix, name="celery"):
     return client.queue(f"{prefix}queues/{name}", "text")
+
+
+def as_task(app, function):
+    def run():
+        return function()
+
+    return app.task(run, name=uuid4().hex, shared=False, lazy=False, ignore_result=True)
+
+
+def in_received_task(app, function):
+    """Call the function within a task, as a worker runs it. Returns its result, or raises its exception."""
+    task = as_task(app, function)
+    # `eager` only makes the tracer raise the exception. The request is that of a worker.
+    return build_tracer(task.name, task, app=app, eager=True, propagate=True)(uuid4().hex, (), {}, {}).retval

@@ -4,6 +4,7 @@ import asyncio
 from contextlib import suppress
 
 import pytest
+from celery.exceptions import NotRegistered
 from kombu import Connection, Queue
 
 from benchmarks.celery_tasks import fill
@@ -123,3 +124,25 @@ def test_move_is_not_repeated_if_only_its_retry_was_refused(url, client, prefix,
     transaction = AsyncClient.transaction
     asyncio.run(move())
     assert client.keys(prefix.encode() + b"own" + JOBS) == []
+
+
+@slow_test
+def test_task_that_a_worker_cannot_run_is_set_aside_with_the_reason(app, worker, client, prefix, tmp_path):
+    queue = jobs(client, prefix)
+    unknown = app.send_task("newer", [0])
+    app.tasks["echo"].apply_async([1], serializer="pickle")
+    app.tasks["reject"].delay()
+    old = worker("--without-mingle", "-Psolo")
+    wait_until(lambda: not queue.count() and all(map(queue.failure, queue.failed)), "the reasons are recorded")
+    failures = {queue.failure(id).exception: id for id in queue.failed}
+    assert sorted(failures) == ["celery.exceptions.NotRegistered", "kombu.exceptions.ContentDisallowed"]
+    assert "newer" in queue.failure(id := failures["celery.exceptions.NotRegistered"]).message
+    with pytest.raises(NotRegistered):
+        unknown.get(30)
+
+    old.process.terminate()
+    assert old.process.wait(60) == 0
+    (tmp_path / "newer.py").write_text("import celery\n@celery.shared_task(name='newer')\ndef run(n): 1 / n")
+    worker("--without-mingle", "-Psolo", "--include=newer")
+    assert queue.retry(id)
+    wait_until(lambda: isinstance(app.AsyncResult(unknown.id).result, ZeroDivisionError), "the task has run")

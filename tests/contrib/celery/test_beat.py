@@ -236,7 +236,26 @@ def test_store_without_space_for_the_details_does_not_stop_beat(scheduler, tmp_p
             assert int(client.get("celery/beat/runs/report/tick"), 16) == DUE.timestamp() * 1e6
 
 
-def test_standby_warns_once_of_a_leader_of_another_application(scheduler, other_app, caplog):
+def test_beat_exits_if_the_leader_has_another_name(scheduler, other_app, client, prefix, caplog):
+    lead(scheduler(DUE))
+    (blog := other_app()).main = "blog"
+    other = scheduler(DUE, on=blog)
+    for step in other.tick, other.close:
+        with pytest.raises(SystemExit, match="1"):
+            step()
+    assert "give each its own key_prefix in broker_transport_options" in caplog.text
+    wait_until(lambda: len(client.keys(f"{prefix}beat/leader/")) == 1, "only the leader is left")
+
+
+@pytest.mark.parametrize("names", [(None, "shop"), ("__main__", "shop"), ("shop", "__main__"), ("shop", "shop")])
+def test_beat_stands_by_if_the_leader_may_be_of_its_application(scheduler, other_app, names):
+    apps = other_app(), other_app()
+    apps[0].main, apps[1].main = names
+    lead(scheduler(DUE, on=apps[0]))
+    assert scheduler(DUE, on=apps[1]).tick() == 0
+
+
+def test_standby_warns_once_of_a_leader_with_another_queue(scheduler, other_app, caplog):
     lead(scheduler(DUE))
     standby = scheduler(DUE, on=other_app(task_default_queue="billing"))
     assert (standby.tick(), standby.tick()) == (0, 0)
@@ -537,6 +556,16 @@ def test_process_that_ends_around_the_due_time(beat, client, prefix, name, point
     assert second.process.wait(60) == 0
     assert jobs(client, prefix).count() == runs
     assert client.keys(f"{prefix}beat/leader/") == []
+
+
+@slow_test
+def test_command_fails_with_one_line_behind_another_application(beat, client, prefix):
+    with client.election(f"{prefix}beat/leader") as election:
+        election.campaign("web-1 for the application 'blog' with the queue 'celery'")
+        other = beat(0)
+        assert other.process.wait(60) == 1
+    assert other.output().count("its own key_prefix") == 1
+    assert "Traceback" not in other.output()
 
 
 @slow_test

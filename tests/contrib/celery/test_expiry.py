@@ -132,3 +132,16 @@ def test_tasks_under_an_evicting_quota_get_a_warning(app, connection, client, pr
     app.tasks["echo"].delay(1)
     work(app, connection)
     assert caplog.text.count("evicting quota") == warnings
+
+
+def test_times_to_live_that_mean_for_ever_are_shortened(app, connection, client, prefix):
+    app.conf.result_expires = for_ever = 9_999_999_999
+    for finish in send_chord(app, client, prefix, 2):
+        finish()
+    assert jobs(client, prefix).count() == 3
+    app.backend.mark_as_done("large", large := "x" * (2 << 20))
+    assert app.AsyncResult("large").get(30) == large
+    with connection.SimpleQueue(Queue("mails", Exchange("mails"), "mails", expires=for_ever)) as queue:
+        queue.put("mail", expiration=for_ever)
+        assert queue.get(timeout=30).payload == "mail"
+    assert client.ttl(f"{prefix}results/celery-task-meta-large") == pytest.approx(9e9, abs=600)

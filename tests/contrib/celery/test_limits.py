@@ -1,7 +1,6 @@
 """Another application has used up the cluster's leases or watches."""
 
 from contextlib import suppress
-from unittest.mock import Mock
 
 import pytest
 from kombu import Connection, Exchange, Queue
@@ -9,6 +8,7 @@ from kombu import Connection, Exchange, Queue
 from raftkv import NotApplied
 from raftkv.contrib.common import close_clients
 from raftkv.server.leases.limit import MIN_LEASES
+from tests.contrib.celery.conftest import in_received_task
 from tests.processes.test_limits import grant_in_batch
 from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster, wait_until
@@ -54,10 +54,9 @@ def test_consumer_outlasts_a_lack_of_watches(small, caplog):
 
 
 @pytest.mark.parametrize(("quota", "size"), [("100 KiB", 150_000), ("600 KiB", 700_000), ("2 MiB", 3_000_000)])
-def test_result_larger_than_its_evicting_quota_fails_and_evicts_nothing(app, client, prefix, monkeypatch, quota, size):
-    monkeypatch.setattr("raftkv.contrib.celery.calls.current_app", Mock(current_worker_task=True))
+def test_result_larger_than_its_evicting_quota_fails_and_evicts_nothing(app, client, prefix, quota, size):
     client.set_quota(prefix, quota, evict=True)
     app.backend.set(b"small", "x")
     with pytest.raises(ValueError, match="larger than the evicting quota"):
-        app.backend.set(b"large", bytes(size))
+        in_received_task(app, lambda: app.backend.set(b"large", bytes(size)))
     assert client.keys(prefix) == [f"{prefix}results/small".encode()]

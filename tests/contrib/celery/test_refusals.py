@@ -5,9 +5,11 @@ import sys
 from unittest.mock import MagicMock, Mock
 
 import pytest
+from celery import Celery
 
 from raftkv import NotApplied
 from raftkv.contrib.celery.broker import Broker
+from tests.contrib.celery.conftest import in_received_task
 from tests.support.pages import write_programs
 from tests.support.processes import ROOT
 
@@ -19,8 +21,8 @@ def test_task_that_sends_another_waits_until_the_profile_can_be_read(monkeypatch
     broker = Broker("raftkv://", None, "celery/")
     with pytest.raises(NotApplied):
         broker.queue("celery")
-    monkeypatch.setattr("raftkv.contrib.celery.calls.current_app", Mock(current_worker_task=True))
-    assert broker.client is client
+    with Celery(set_as_current=False) as app:
+        assert in_received_task(app, lambda: broker.client) is client
 
 
 @pytest.mark.parametrize("code", ["UNAUTHENTICATED", "PERMISSION_DENIED"])

@@ -3,6 +3,7 @@
 import os
 
 from celery import Celery, shared_task
+from celery.exceptions import Reject
 
 import raftkv.contrib.celery  # noqa: F401
 from tests.contrib.programs.gates import pass_gate
@@ -52,6 +53,11 @@ def echo(value):
 def add_part(self, number):
     self.add_to_chord(self.app.tasks["echo"].s(10 * number))
     return number
+
+
+@shared_task(name="reject")
+def reject():
+    raise Reject(requeue=False)
 
 
 @shared_task(name="crash", reject_on_worker_lost=True)
