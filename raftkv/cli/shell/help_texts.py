@@ -289,7 +289,7 @@ DETAILS: Final[Mapping[str, Details]] = {
     # ---- monitoring and space ----------------------------------------------------------------------------------------
     "STATUS": [
         "A member that does not respond within a second is shown as unreachable, with the reason on stderr. The "
-        "command succeeds even if every member is unreachable. To check in a script that the cluster is available, use "
+        "exit status is 1 only if no member responds. To check in a script that the cluster is available, use "
         "MEMBER LIST."
     ],
     "TOP": [{"--once": "print one picture and exit, as the command also does if its output is not a terminal"}],
@@ -389,10 +389,10 @@ DETAILS: Final[Mapping[str, Details]] = {
             "old cluster's backups yourself",
             "--metrics FILE": "write the time of the backup to this file, for the textfile collector of Prometheus' "
             "node exporter. Its name must end with `.prom`",
-            "--stdout": "instead of the path: write the backup to a pipe, and all messages to stderr. The backup is "
-            "complete only if the exit status is 0. If the other program reads slowly, the client buffers up to "
-            "256 MiB in memory. Once that buffer is full, the backup fails if the program reads nothing for 20 "
-            "seconds. In that case, write the backup to a file first",
+            "--stdout": "instead of the path: write the backup to a pipe or an empty file, and all messages to stderr, "
+            "which must go elsewhere. The backup is complete only if the exit status is 0. If the other program reads "
+            "slowly, the client buffers up to 256 MiB in memory. Once that buffer is full, the backup fails if the "
+            "program reads nothing for 20 seconds. In that case, write the backup to a file first",
         },
         "If a node uses the same file system, the command leaves free space for it: 128 MiB plus three times the size "
         "of the backup. It assumes that it shares a file system with a node if a member reports the same amount of "
@@ -411,7 +411,9 @@ DETAILS: Final[Mapping[str, Details]] = {
         "not exported; a backup has them. Each line is an object with these fields:",
         {
             "key, value": "the key and its value as text. One that is not UTF-8 is in key_base64 or value_base64",
-            "ttl": "the seconds that the key or its lease had left, if it expires. The countdown resumes at the import",
+            "ttl": "the seconds that the key or its lease had left, if it expires",
+            "deadline": "when that time ends, in UTC by this machine's clock",
+            "created": "for a job, the revision at which it was put, which gives the order of its queue",
         },
         "These options recover keys that were deleted or overwritten:",
         {
@@ -419,8 +421,8 @@ DETAILS: Final[Mapping[str, Details]] = {
             "--backup FILE": "export from a backup or from the data directory of a stopped node; with --revision, from "
             "its history. This needs no cluster. It accepts the same kinds of backup as `raftkv recover`, and needs as "
             "much memory",
-            "--jobs": "with either option, also export the jobs of queues, with their order, priorities and delays. "
-            "Their attempts count from 0. They are otherwise left out, since they may have run",
+            "--jobs": "with either option, also export the jobs of queues. They are otherwise left out, since they may "
+            "have run",
         },
         "With --revision or --backup, a key with a time to live gets the time that would remain if it had not been "
         "deleted, and an expired key is left out. For a backup, this machine's clock tells how much time has passed. A "
@@ -436,9 +438,14 @@ DETAILS: Final[Mapping[str, Details]] = {
         "Without a path, the command reads standard input. It overwrites the keys that the input has, and leaves all "
         "other keys as they are. It cannot read a backup: convert that with EXPORT --backup first.",
         {"--missing": "write only the keys that do not exist"},
+        "A key gets its ttl or the time until its deadline, whichever is less. If the deadline has passed, the key is "
+        "left out, and counted as expired.",
+        "Jobs are written after the other keys, with their order, priorities and delays, so workers may be running. "
+        "Their attempts count from 0. A job that was running at the export is delivered again.",
         "The command checks all lines before it writes, and so holds them in memory. It then writes up to "
         f"{MAX_OPERATIONS} keys at a time. If it fails midway, it says how many keys it has written. Run it again to "
-        "complete the import. It cannot write a value that is larger than MAX_REQUEST_BYTES.",
+        "complete the import; jobs that have finished meanwhile then run again. It cannot write a value that is larger "
+        "than MAX_REQUEST_BYTES.",
         f"The input may be encoded in UTF-8 or UTF-16, with any line endings. {_PROGRESS}",
     ],
 }
