@@ -2,7 +2,6 @@
 
 This margin is wider than that of a budget (budget.py): a node with this much memory never slows down writes or restarts
 for lack of memory. `raftkv setup` uses it, and docs/operating/sizing.md gives operators the resulting formula.
-benchmarks/sizes/large_state.py checks it on real nodes, though with less data than the default limit.
 
 All sizes are in bytes. `state`, `history` and `unsent` are MAX_STATE_BYTES, MAX_HISTORY_BYTES and MAX_UNSENT_BYTES.
 """

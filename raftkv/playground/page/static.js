@@ -34,7 +34,6 @@ raft.connect = async () => {
       fetch(urlOf("raftkv.zip")).then((response) => response.arrayBuffer()),
       import(new URL("pyodide.mjs", urlOf(".wasm"))).then(({ loadPyodide }) => loadPyodide()),
     ]);
-    console.timeStamp("python"); // for scripts/measure_playground.py
     setText(stage, "Electing the first leader …");
     await new Promise((resume) => setTimeout(resume));
     python.FS.writeFile("/raftkv.zip", new Uint8Array(code));
