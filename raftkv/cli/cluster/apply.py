@@ -88,8 +88,6 @@ def _parser() -> Parser:
         help="log in as this user, who must be root or be allowed to use sudo (default: the User in your ssh "
         "configuration, or else root)",
     )
-    # The other commands need --ssh, so `apply` accepts it too. With a value, it is an abbreviation of --ssh-user.
-    add("--ssh", "--ss", "--s", nargs="?", help=argparse.SUPPRESS)
     add("--dry-run", action="store_true", help="show the plan, but change nothing")
     add("--yes", action="store_true", help="carry out the plan without asking for confirmation")
     add(
@@ -115,7 +113,6 @@ def _parser() -> Parser:
 
 
 def _run(arguments: argparse.Namespace) -> int:
-    arguments.ssh_user = arguments.ssh_user or arguments.ssh
     directory: Path = arguments.dir
     if not os.path.lexists(directory / ADMIN / DESCRIPTION):
         fix = f"name the folder that `raftkv setup` has written{_suggestion(directory)}"

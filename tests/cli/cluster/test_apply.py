@@ -347,11 +347,3 @@ def test_keys_that_others_can_read_get_a_warning_with_the_fix():
         folder.chmod(0o755)
     for said in set_up(DIR), apply(DIR, "--dry-run")[1]:
         assert f"run: chmod -R go-rwx {DIR.resolve()}\n" in said
-
-
-@pytest.mark.parametrize(("options", "user"), [("--ssh", None), ("--ssh al", "al"), ("--ssh-user al --ssh", "al")])
-def test_the_ssh_option_of_the_other_commands_is_accepted(options, user, monkeypatch):
-    set_up(DIR, "a")
-    monkeypatch.setattr(site, "Connections", connections := Mock(wraps=site.Connections))
-    assert apply(DIR, *options.split(), "--dry-run")[0] == 0
-    assert connections.call_args.args[0] == user
