@@ -326,8 +326,6 @@ def test_the_package_has_the_names_of_the_contract_and_no_others() -> None:
     assert all(getattr(raftkv, name) for name in raftkv.__all__)
 
 
-
-
 @pytest.mark.parametrize("client", [raftkv.Client, raftkv.AsyncClient])
 def test_all_types_that_the_client_returns_can_be_imported_for_annotations(client: type) -> None:
     methods = [method for name, method in inspect.getmembers(client, inspect.isfunction) if name[0] != "_"]

@@ -140,7 +140,7 @@ groups:
             network.
 
       # Each change interrupts writes for up to a second or two. A rolling restart of three members causes at most three.
-      # An operator's transfers do not count. Only members that vote in one know of it, and none of 1.4.0 does.
+      # An operator's transfers do not count. Only members that vote in one know of it.
       - alert: RaftkvManyLeaderChanges
         expr: >-
           (increase(etcd_server_leader_changes_seen_total{job=~"raftkv.*"}[15m])

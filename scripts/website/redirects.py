@@ -29,14 +29,11 @@ def folder_of(page: str) -> str:
 
 
 def redirect_script(targets: dict[str, str]) -> str:
-    """Return a script that follows a page's redirects. Only the browser sees a URL's fragment.
-
-    A fragment such as `#raftkv.Job.token` that has no target of its own follows that of its class.
-    """
+    """Return a script that follows a page's redirects. Only the browser sees a URL's fragment."""
     return f"""<script>{{
   const targets = {json.dumps(targets)};
   const page = targets[""];
-  const target = targets[location.hash] ?? targets[location.hash.replace(/\\.\\w+$/, "")];
+  const target = targets[location.hash];
   if (target) location.replace(target);
   else if (page) location.replace(page.includes("#") ? page : page + location.hash);
 }}</script>"""

@@ -24,7 +24,6 @@ DIRECTIVE = re.compile(r"<!-- ::: ([^\n]*) -->\n.*?<!-- end -->", re.DOTALL)
 """Names a class for mkdocstrings, and perhaps the only members to show. `Name()` also shows the constructor, for the
 classes that programs create themselves. `Name --own` leaves out the inherited members, which another class shows.
 GitHub hides the comments, and shows the text between them."""
-MEMBER = re.compile(r"^\* <a .*?</a>\*\*`([a-z_]+)", re.MULTILINE)
 """A method or attribute in that text."""
 ON_SITE = re.compile(r"<!-- on the site: (.*?) -> (\S+) -->")
 """A link whose target exists only on the site."""
@@ -110,8 +109,6 @@ def on_post_page(html: str, page: Page, config: MkDocsConfig) -> str:
     """Redirect the headings that have left this page, and tell the copy buttons what to copy."""
     html = with_text_to_copy(html)
     targets = read_redirects(Path(config.docs_dir)).get(page.file.src_uri, {})
-    if page.file.src_uri == "programming/reference.md":
-        targets |= _names_on_other_reference_pages(Path(config.docs_dir))
     if targets:
         html = html.replace("</head>", f"{redirect_script(targets)}</head>", 1)
     return on_post_template(html)
@@ -126,17 +123,6 @@ def on_env(_env: object, files: Files, **_: object) -> None:
     """Append site_search.js to the theme's search worker."""
     [worker] = (file for file in files if re.fullmatch(r"assets/javascripts/workers/search\..*\.js", file.src_uri))
     worker.content_string += "\n;" + Path(__file__).with_name("site_search.js").read_text(encoding="utf-8")
-
-
-def _names_on_other_reference_pages(docs: Path) -> dict[str, str]:
-    """Return fragment -> URL for their classes and members. The reference was one page, and links to it name these."""
-    targets = {}
-    for page in sorted(docs.glob("programming/reference-*.md")):
-        for section in DIRECTIVE.finditer(page.read_text(encoding="utf-8")):
-            kind = section[1].split()[0].removesuffix("()")
-            for name in [kind, *(f"{kind}.{member}" for member in MEMBER.findall(section[0]))]:
-                targets[f"#{name}"] = f"../{page.stem}/#{name}"
-    return targets
 
 
 def _home_page(markdown: str, repository: str | None) -> str:

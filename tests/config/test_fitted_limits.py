@@ -79,8 +79,6 @@ def test_a_majority_decides_without_the_silent_member():
     assert limits(LARGE, LARGE, ..., in_force=LOWERED) == DEFAULTS
 
 
-
-
 def test_a_limit_that_is_set_always_wins():
     assert limits(SMALL, SMALL, SMALL, settings={"MAX_STATE_BYTES": "2 GiB"}) == (2 * GIB, LOWERED[1])
     assert limits(SMALL, SMALL, SMALL, settings={"MAX_STATE_BYTES": 0}) == (0, LOWERED[1])

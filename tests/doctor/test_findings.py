@@ -87,8 +87,6 @@ def test_summary_lists_the_versions_from_the_oldest_to_the_newest():
     assert "version 1.9.0 and 1.10.0rc1 and 1.10.0)" in report_on(ExaminedCluster(seen)).text()
 
 
-
-
 def test_hung_disk_is_named_in_place_of_its_symptoms():
     leader, hung, _ = seen = cluster()
     leader.reply.examination.metrics['raftkv_peer_reachable{peer="2"}'] = 0
@@ -354,8 +352,6 @@ def test_only_what_is_wrong_is_named(change, found):
     assert findings(seen) == [found]
 
 
-
-
 @pytest.mark.parametrize(
     "change",
     [
@@ -400,10 +396,6 @@ def test_member_at_its_port_for_clients_is_named_with_the_fix(port):
     deployment.correct_port = port
     assert findings(seen) == [("critical", "wrong_address", [3])] * bool(port)
     assert (f"MEMBER MOVE 3=10.0.0.3:{port}" in report_on(ExaminedCluster(seen)).text()) == bool(port)
-
-
-
-
 
 
 def test_members_that_also_accept_plain_connections_are_not_told_to_get_certificates():
@@ -585,8 +577,6 @@ def test_results_of_the_checks_of_state_and_files_are_reported(metric, finding):
     assert findings(seen) == [finding]
 
 
-
-
 @pytest.mark.parametrize("version", ["1.8.0", "1.9.0"])
 def test_a_limit_that_is_set_to_its_default_is_not_expected_to_fall(version):
     seen = cluster()
@@ -599,5 +589,3 @@ def test_a_limit_that_is_set_to_its_default_is_not_expected_to_fall(version):
         seen[0].reply.examination.metrics["raftkv_memory_overhead_bytes"] = 0  # only the leader is upgraded
         seen[1].reply.version = seen[2].reply.version = "1.8.0"
     assert "full_after_upgrade" not in [each.name for each in report_on(ExaminedCluster(seen)).findings]
-
-

@@ -27,20 +27,8 @@ def visit(site):
         yield open_path
 
 
-@pytest.mark.parametrize(
-    ("old", "new"),
-    [
-        ("operating/ssh/", "operating/setup/#ssh-access"),
-        ("operating/quotas/#limits", "operating/quotas/#limits-of-quotas"),
-        ("operating/tls/#nginx", "operating/proxies/#nginx"),
-        ("programming/faq/#why-have-my-keys-disappeared", "learning/faq/#why-have-my-keys-disappeared"),
-        ("programming/reference/#queues", "programming/reference-queues/#queues"),
-        ("programming/reference/#raftkv.Lock.acquire", "programming/reference-locks/#raftkv.Lock.acquire"),
-        ("programming/reference/#raftkv.Job.token", "programming/reference-queues/#raftkv.Job"),
-        ("#the-site", "maintaining/testing/#the-manuals-site"),
-    ],
-)
-def test_old_url_leads_to_the_new_place(site, visit, old, new):
+def test_old_url_leads_to_the_new_place(site, visit):
+    old, new = "operating/upgrading/#steps-from-190", "operating/upgrading/#steps-that-protect-stored-data"
     # In a frame, because a redirect of the page itself would abort the expression that is being evaluated.
     page = visit("learning/glossary/")
     page.run(f"document.body.appendChild(document.createElement('iframe')).src = '/{site.name}/{old}'")

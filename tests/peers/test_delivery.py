@@ -119,5 +119,3 @@ def test_reply_has_the_earlier_stalls_and_a_long_apply(is_busy):
     reply = AppendEntriesReply(2, 1, 1, True, 1, earlier_stalls=3, is_busy=is_busy)
     data = reply_to_wire(reply, b"", 0).SerializeToString()
     assert reply_from_wire(wire.AppendEntriesReply.FromString(data), 2, 1) == reply
-
-

@@ -13,7 +13,8 @@ from tests.releases.definitions import checksum, definitions_of, state_machine_i
 from tests.releases.test_constants import constants_of
 from tests.support.releases import LAST_RELEASE, ROOT, program_of
 
-HARMLESS = {    "state/etcd/transactions.py: _holds 03b3c4c7": "the bytes that it leaves out decide no comparison",
+HARMLESS = {
+    "state/etcd/transactions.py: _holds 03b3c4c7": "the bytes that it leaves out decide no comparison",
     "state/etcd/responses.py: RangeReader.read 2a7f8100": "only decides whether the response is sent",
     "state/text_commands.py: parse_text c138fd50": "four words are too many for each command, as more were",
     "state/key_index.py: KeyIndex.__slots__ 85ac18d2": "adds a count that only decides when keys are sorted",

@@ -225,7 +225,7 @@ DETAILS: Final[Mapping[str, Details]] = {
         {
             "lost": "the process died or lost the schedule's lock during the run",
             "overdue": "the next run is more than a minute late",
-            "unknown": "later runs are not recorded, because their process uses raftkv 1.8.0 or the store is full",
+            "unknown": "later runs are not recorded, because the store or its quota is full",
         },
         "A schedule stays in the list until you delete its record with `DEL name/.schedule`. That neither stops the "
         "schedule nor repeats a run.",

@@ -173,9 +173,7 @@ class Member:
 
     def _serve_call(self, stream, request):
         if request.call == PING:
-            stream.respond(
-                wire.ClientReply(id=request.id, status=self.status())
-            )
+            stream.respond(wire.ClientReply(id=request.id, status=self.status()))
         elif self.leader_id != self.id:
             code = StatusCode.FAILED_PRECONDITION.value[0]
             stream.respond(wire.ClientReply(id=request.id, code=code, details="not the leader"))

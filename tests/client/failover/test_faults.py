@@ -37,8 +37,6 @@ def test_no_call_fails_no_lease_is_lost_and_watches_resume(route, fault, victim,
         check_work_goes_on(process, 2)
 
 
-
-
 @pytest.mark.parametrize("route", ROUTES)
 def test_clients_replace_connections_that_a_firewall_has_dropped(route):
     with simulated_process(route) as process:

@@ -47,7 +47,9 @@ def own(arguments, monkeypatch):
     monkeypatch.setattr("raftkv.client.pipeline.supervisor._MEMBERS_INTERVAL_S", 3600)
     monkeypatch.setattr("raftkv.client.pipeline.session.HEALTH_CHECK_INTERVAL_S", 3600)
     with Client(**arguments) as client:
-        wait_until(lambda: client.set("count", "0") or client._driver._session.state_version == STATE_VERSION, "it is ready")
+        wait_until(
+            lambda: client.set("count", "0") or client._driver._session.state_version == STATE_VERSION, "it is ready"
+        )
         settle(client)
         yield client
 
