@@ -29,6 +29,7 @@ from raftkv.cli.cluster.folder import (
     read_key,
     write_description,
 )
+from raftkv.cli.cluster.former_certificates import check_former_certificates
 from raftkv.cli.cluster.rendering.app_settings import prefixes_of, settings_for
 from raftkv.cli.cluster.ssh.tunnels import through_ssh
 from raftkv.cli.program import Failed, exit_status, print_result
@@ -56,10 +57,11 @@ certificate needs. It then never lowers a quota, so a deployment can repeat it e
 _EPILOG: Final = """\
 A repeated run keeps the application's private key, and does not change a quota whose option you omit.
 
-The command changes nothing if NAME is root, a member, or a user or role that it did not create; if DIR/apps/NAME
-holds the profile of another user or cluster; if another quota overlaps one of the prefixes; or if NAME.cache/ has
-keys, which the new quota would expose to eviction. It only warns if NAME/ has keys, if another role has access to
-them, or if the sum of all quotas exceeds the store's size limit."""
+The command changes nothing if NAME is root, a member, or a user or role that it did not create; if the certificates
+of a removed application with this name would get access; if DIR/apps/NAME holds the profile of another user or
+cluster; if another quota overlaps one of the prefixes; or if NAME.cache/ has keys, which the new quota would expose to
+eviction. It only warns if NAME/ has keys, if another role has access to them, or if the sum of all quotas exceeds the
+store's size limit."""
 _NEEDS_INIT: Final = "run `raftkv init` first"
 
 
@@ -119,7 +121,7 @@ def _run(arguments: argparse.Namespace) -> str:
     with as_administrator(arguments, arguments.address) as root:
         if root.folder is not None:
             return _add_with_profile(arguments, root, root.folder)
-        sizes = _add_to_cluster(arguments, root, root.addresses)
+        sizes = _add_to_cluster(arguments, root, None)
         return settings_for(arguments.name, None, *sizes)
 
 
@@ -134,7 +136,7 @@ def _add_with_profile(arguments: argparse.Namespace, root: Administrator, admin:
     _check_folder(folder, cluster)
     if cluster.cluster_id is None:
         raise Failed(f"{admin} records no cluster yet; {_NEEDS_INIT}")
-    sizes = _add_to_cluster(arguments, root, cluster.admin_addresses)
+    sizes = _add_to_cluster(arguments, root, cluster)
     write_description(admin, cluster)
     issuer.write_profile(profile_leaf(folder, name), cluster.client_addresses)
     write_description(admin, with_inventory(admin, cluster))
@@ -142,13 +144,14 @@ def _add_with_profile(arguments: argparse.Namespace, root: Administrator, admin:
     return settings_for(name, folder, *sizes)
 
 
-def _add_to_cluster(arguments: argparse.Namespace, root: Administrator, machines: Sequence[str]) -> list[int]:
-    """Create the user, the role and the quotas. Returns the sizes of the quotas for data and for the cache."""
+def _add_to_cluster(arguments: argparse.Namespace, root: Administrator, cluster: Description | None) -> list[int]:
+    """Create the user, the role and the quotas. Returns the sizes of the quotas for data and for the cache. `cluster`
+    is the description in root's folder, if there is one."""
     try:
         client = Client(root.addresses, **{"timeout": arguments.timeout, **root.options}, profile=False)
     except WrongValue as error:
         raise WrongUsage(str(error)) from None
-    with through_ssh(PROGRAM, arguments, machines), client:
+    with through_ssh(PROGRAM, arguments, cluster.admin_addresses if cluster else root.addresses), client:
         try:
             has_folder = root.folder is not None
             if not has_folder:
@@ -157,6 +160,8 @@ def _add_to_cluster(arguments: argparse.Namespace, root: Administrator, machines
             application = _Application(client, arguments.name, arguments.quota, arguments.cache_quota, has_folder)
             application.check()
             warnings = [*application.warnings()]
+            if root.folder and cluster and not application.has_user:
+                warnings += check_former_certificates(root.folder, cluster, arguments.name, client)
             application.create()
         except Error as error:
             if error.code == "PERMISSION_DENIED":
@@ -214,11 +219,18 @@ class _Application:
         self.sizes = {prefix: max(wanted, least.get(prefix, 0)) for prefix, wanted in self._wanted.items()}
         self._all_sizes = before | self.sizes
         self._rights = {Permission("readwrite", *prefix_range(prefix)) for prefix in self.sizes}
+        self.has_user = name in self._users
         self._has_role = self._role in self._users.get(name, ())
 
     def check(self) -> None:
         if not self._client.users.is_enabled():
             raise Failed(f"authentication is off, so every client may use all keys; {_NEEDS_INIT}")
+        if not self.has_user and self._rights <= {*self._roles.get(self._role, ())}:
+            raise Failed(
+                f"the certificates of the removed application {self._name} would give access to the new one; revoke "
+                f"them at your CA or with `raftkv setup DIR --revoke {self._name}`, install the revocation list, and "
+                f"then run ROLE REMOVE {self._role}; or choose another name"
+            )
         if foreign := self._foreign_name():
             raise Failed(f"{foreign} exists, but is not that of an application; choose another name, or remove it")
         for other in sorted(self._quotas.keys() - self.sizes.keys()):
@@ -237,7 +249,7 @@ class _Application:
         if self._has_role:
             return ""
         was_interrupted = self._users.get(self._name) == [] and self._roles.get(self._role) == []
-        if self._name in self._users and not was_interrupted:
+        if self.has_user and not was_interrupted:
             return f"the user {self._name}"
         if self._name in self._roles:
             return f"the role {self._name}"
@@ -270,7 +282,7 @@ class _Application:
         users = self._client.users
         if self._role not in self._roles:
             users.add_role(self._role)
-        if self._name not in self._users:
+        if not self.has_user:
             users.add(self._name, no_password=True)
         if not self._has_role:
             users.grant(self._name, self._role)

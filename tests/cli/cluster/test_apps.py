@@ -179,6 +179,48 @@ def test_user_that_was_replaced_by_hand_is_not_adopted(root, add):
     assert root.users.all()["gone"] == []
 
 
+def test_name_of_a_removed_application_is_refused_until_its_certificates_are_revoked(cluster, root, add, tmp_path):
+    def refusal():
+        before = everything(cluster, root)
+        status, out, err = add("reused", "--quota", "1MiB")
+        assert (status, out, err.count("\n")) == (1, "", 1)
+        assert everything(cluster, root) == before
+        return err
+
+    add("reused", "--quota", "1MiB")
+    root.users.remove("reused")
+    assert "then run ROLE REMOVE raftkv.app.reused" in refusal()
+    former = shutil.move(cluster.profile("reused"), tmp_path / "former")
+    root.users.remove_role("raftkv.app.reused")
+    assert "raftkv setup DIR --revoke reused" in refusal()
+    cluster.raftkv("setup", cluster.folder, "--revoke", "reused")
+    assert "still accepts the revoked certificates" in refusal()
+
+    cluster.install()
+    wait_until(lambda: add("reused", "--quota", "1MiB")[0] == 0, "the node has read the revocation list")
+    cluster.client(user="reused").set("reused/k", "v")
+    with Client(profile=former, timeout=1) as client, pytest.raises(NotApplied):
+        client.get("reused/k")
+
+
+def test_application_that_a_restore_has_lost_is_added_again_with_its_key(cluster, root, add):
+    add("lost", "--quota", "1MiB")
+    key = (cluster.profile("lost") / "client.key").read_bytes()
+    root.users.remove("lost")
+    root.users.remove_role("raftkv.app.lost")
+    status, _, err = add("lost", "--quota", "1MiB")
+    assert (status, "if this is another application" in err) == (0, True)
+    assert (cluster.profile("lost") / "client.key").read_bytes() == key
+    cluster.client(user="lost").set("lost/k", "v")
+
+
+def test_existing_application_gets_a_new_profile_if_its_folder_is_lost(cluster, add):
+    add("moved", "--quota", "1MiB")
+    shutil.rmtree(cluster.profile("moved"))
+    assert add("moved")[::2] == (0, "")
+    cluster.client(user="moved").set("moved/k", "v")
+
+
 def test_command_warns_of_existing_keys_and_rights(root, add):
     root.set("old/k", "v")
     root.users.add_role("reports")
