@@ -102,6 +102,17 @@ def test_readiness_probe_pauses_where_kubernetes_ignores_the_pause_of_a_rollout(
 
 
 @needs_helm
+def test_issuer_of_the_manual_signs_only_in_the_clusters_namespace():
+    recipe = by_name(*blocks("helm.md", "Create the issuer", "yaml"))
+    assert {kind for kind, _ in recipe} == {"Namespace", "Issuer", "Certificate"}
+    assert {part["metadata"].get("namespace", name) for (_, name), part in recipe.items()} == {"store"}
+    values = yaml.safe_load(*blocks("helm.md", "Install", "yaml"))
+    issuers = [part["spec"]["issuerRef"] for (kind, _), part in rendered(**values).items() if kind == "Certificate"]
+    assert len(issuers) == 5
+    assert all((each["kind"], each["name"]) in recipe for each in issuers)
+
+
+@needs_helm
 def test_only_the_members_certificate_could_pass_as_a_members():
     specs = [part["spec"] for (kind, _), part in rendered(**EVERYTHING).items() if kind == "Certificate"]
     logins = {spec["commonName"]: spec.get("dnsNames") for spec in specs if "client auth" in spec["usages"]}
@@ -256,9 +267,11 @@ def test_pod_monitor_names_its_targets_as_the_service_monitor_does():
         ({"memory": "1.5G", "storage": "1T"}, []),
         ({"memory": "256M", "storage": "1G"}, ["256M", "1G"]),
         ({"resources": {"limits": {"memory": "128Mi"}}}, ["128Mi"]),
+        ({"tls": ISSUER}, []),
+        ({"tls": {"issuer": {"name": "ca", "kind": "ClusterIssuer"}}}, ["namespace"]),
     ],
 )
-def test_notes_warn_of_too_little_memory_or_storage(tmp_path, values, warned):
+def test_notes_warn_of_too_little_memory_or_storage_and_of_a_cluster_issuer(tmp_path, values, warned):
     chart = shutil.copytree(CHART, tmp_path / "chart")
     # `helm template` does not print the notes.
     (chart / "templates/notes.yaml").write_text('text: {{ include "raftkv/templates/NOTES.txt" . | quote }}')

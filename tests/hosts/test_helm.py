@@ -72,6 +72,7 @@ class WithHelm(Kubernetes):
             create = f"kubectl create secret generic {name} --from-file /mnt/share/{name} --dry-run=client -o yaml"
             self.run(f"{create} | kubectl -n {namespace} apply -f -")
         (self.network.share / "raftkv-shop/addresses").write_text(ADDRESSES)
+        self.run(*blocks("helm.md", "Connect an application"))
 
     def wait_until_running(self):
         for pod in PODS:

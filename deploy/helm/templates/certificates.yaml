@@ -26,7 +26,7 @@
 }}
 {{- range .Values.applications }}
   {{- if and (ne (.namespace | default $namespace) $namespace) (eq $tls.issuer.kind "Issuer") }}
-    {{- fail (printf "applications: an Issuer cannot issue the certificate of %s in another namespace; use a ClusterIssuer" .name) }}
+    {{- fail (printf "applications: an Issuer cannot issue the certificate of %s in another namespace; leave out its namespace and copy the Secret, or use a ClusterIssuer with a policy" .name) }}
   {{- end }}
   {{- $wanted = append $wanted (dict "secret" (print "raftkv-" .name) "namespace" .namespace "name" .name "usages" $client "isKept" true) }}
 {{- end }}
