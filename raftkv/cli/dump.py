@@ -22,6 +22,7 @@ from raftkv.cli.live_directory import read_directory, read_entries
 from raftkv.cli.program import Failed, exit_status
 from raftkv.cli.startup import give_up_output
 from raftkv.cli.words import QUOTES, printable, quoted
+from raftkv.protocol.control_characters import escape_controls
 from raftkv.protocol.operations import OPERATIONS, Code, Operation, arguments_of
 from raftkv.protocol.requests import describe_request, lease_of_put
 from raftkv.raft.configuration import decode_configuration, describe_configuration
@@ -144,7 +145,7 @@ def describe(entry: Entry, full: bool = False) -> list[str]:
 def _line(operation: Operation, full: bool) -> str:
     row = OPERATIONS[operation.code]
     if operation.code is Code.REQUEST:
-        text = describe_request(operation)
+        text = escape_controls(describe_request(operation))
         return text if full or len(text) <= SHOWN_BYTES else f"{text[:SHOWN_BYTES]}… ({len(text)} characters)"
     words = [row.name]
     layout = row.layout

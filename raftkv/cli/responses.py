@@ -29,6 +29,7 @@ from raftkv.doctor.applications import show_age, show_hold
 from raftkv.doctor.client_load import ClientRow, ProgramRow
 from raftkv.doctor.report import Report, lease_wait_text
 from raftkv.doctor.schedule_checks import show_run, show_time
+from raftkv.protocol.control_characters import CONTROL
 from raftkv.protocol.founding import AWAITS_INIT, AWAITS_USERS
 from raftkv.protocol.packages import falls_back
 from raftkv.protocol.schedule_records import BEAT, EVERY, OVERDUE, UNKNOWN
@@ -106,6 +107,10 @@ class FailedJobs(list[Entry]):
     """For each job, a line that says why it has failed. The JSON output does not have them."""
 
 
+class NameLines(list[bytes]):
+    """The result of USER LIST or ROLE LIST: lines of names and keys, as they are typed in a command."""
+
+
 class BusyKey(NamedTuple):
     key: bytes
     rate: float
@@ -162,6 +167,8 @@ class TextPrinter:
             case FailedJobs():
                 for job, reason in zip(value, value.reasons, strict=True):
                     self._write(_words(job.key, job.value) + to_bytes(f"  {reason}\n"))
+            case NameLines():
+                self._write(b"".join(map(_name_line, value)))
             case list():
                 lines = (b"(nil)" if row is None else row for row in value)
                 self._write(b"".join(line + b"\n" for line in lines if isinstance(line, bytes)))
@@ -347,8 +354,9 @@ def shown_keys(count: int) -> str:
     return "1 key" if count == 1 else f"{count} keys"
 
 
-_CONTROL: Final = re.compile(r"[\0-\x08\n-\x1f\x7f-\x9f\u2028\u2029]")
-"""Characters that may end a line, or that a terminal may interpret. A tab does neither."""
+def _name_line(line: bytes) -> bytes:
+    """Format a line of `NameLines`. Control characters are escaped as in `_words`."""
+    return (to_bytes(f"{printable(line)} (escaped)") if CONTROL.search(to_text(line)) else line) + b"\n"
 
 
 def _words(*given: bytes) -> bytes:
@@ -358,7 +366,7 @@ def _words(*given: bytes) -> bytes:
     SET and DEL would take the escapes literally. So a line with escapes ends in the extra word "(escaped)", which makes
     both commands refuse the line.
     """
-    is_escaped = any(_CONTROL.search(to_text(data)) for data in given)
+    is_escaped = any(CONTROL.search(to_text(data)) for data in given)
     key, *value = map(printable if is_escaped else to_text, given)
     words = [quoted(key) if needs_quotes(key) else key]
     for text in value:

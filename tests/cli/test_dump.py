@@ -123,6 +123,15 @@ def test_changes_of_users_are_shown_without_secrets():
     assert describe(Entry(1, 1, proposal.kind, proposal.payload)) == ["SET k v"]
 
 
+@pytest.mark.parametrize("character", ["\x1b", "\x07", "\r", "\x7f", "\x9b", "\u2028"])
+def test_control_characters_in_names_are_escaped(character):
+    request = rpc.AuthUserGrantRoleRequest(user=f"a{character}", role=f"b{character}")
+    proposal = auth_entry(request_operation(RequestKind.USER_GRANT_ROLE, request))
+    [line] = describe(Entry(1, 1, proposal.kind, proposal.payload))
+    assert line.startswith('USER-GRANT-ROLE user: "a\\')
+    assert line.isprintable()
+
+
 def test_empty_batch_and_unknown_cluster_are_named(tmp_path: Path):
     storage = Storage(tmp_path, member_id=1, members=MEMBERS)
     empty = Entry(1, 1, EntryKind.BATCH, operations.encode_batch(Batch([])))

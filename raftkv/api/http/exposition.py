@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from itertools import accumulate
 from typing import NamedTuple
 
+from raftkv.protocol.control_characters import escape_controls
 from raftkv.protocol.metric_table import METRICS, UNTYPED
 from raftkv.storage.durations import Durations
 
@@ -54,6 +55,8 @@ def labels(**values: object) -> str:
 
 
 def _quoted(text: str) -> str:
+    # The format has an escape only for the newline. For other control characters, the escape becomes part of the value.
+    text = "\n".join(map(escape_controls, text.split("\n")))
     escaped = text.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
     return f'"{escaped}"'
 

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Final, get_args
 
 from raftkv.cli import words
-from raftkv.cli.responses import Value
+from raftkv.cli.responses import NameLines, Value
 from raftkv.cli.startup import leave_ctrl_c
 from raftkv.cli.streams import is_terminal
 from raftkv.cli.words import UsageError, shown, to_text
@@ -44,7 +44,7 @@ def user(client: Client, action: bytes = b"", *given: bytes, no_password: bool =
         case "REMOVE", [name]:
             users.remove(name)
         case "LIST", []:
-            return [_line(name, *roles) for name, roles in users.all().items()]
+            return NameLines(_line(name, *roles) for name, roles in users.all().items())
         case _:
             raise _unknown("USER")
     return "OK"
@@ -67,9 +67,9 @@ def role(client: Client, action: bytes = b"", *given: bytes, prefix: bool = Fals
             users.remove_role(to_text(name))
         case "LIST", []:
             roles = users.roles().items()
-            return [
+            return NameLines(
                 line for name, rights in roles for line in ([_right(name, each) for each in rights] or [_line(name)])
-            ]
+            )
         case _:
             raise _unknown("ROLE")
     return "OK"
