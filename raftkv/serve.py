@@ -127,7 +127,8 @@ def _serve(launcher: Launcher, arguments: argparse.Namespace, signals: Sequence[
             with suppress(OSError):  # a closed pipe must not stop the nodes
                 print(node.output, end="", flush=True)
         first = arguments.addresses[0]
-        is_default = first == client_arguments.DEFAULT_ADDRESS and not os.environ.get("RAFTKV_PROFILE")
+        has_variable = os.environ.get("RAFTKV_PROFILE") or os.environ.get("RAFTKV_URL")
+        is_default = first == client_arguments.DEFAULT_ADDRESS and not has_variable
         client = program_name() if is_default else f"{program_name()} {first}"
         _note(f"The data is in {arguments.data_dir}. Ctrl-C stops. In another terminal, try: {client} SET colour blue")
         while nodes and not signals:

@@ -25,6 +25,7 @@ pytest_plugins = ["tests.support.tiers", "tests.releases.replay.plugin"]
 # A client without an address must not reach a cluster that the developer runs at the default address.
 [os.environ["RAFTKV_ADDRESSES"]] = free_addresses(1)
 os.environ.pop("RAFTKV_PROFILE", None)
+os.environ.pop("RAFTKV_URL", None)
 
 # Some tests use grpcio in this process, and later ones call the program's `main` in it.
 disable_fork_handlers()

@@ -147,7 +147,8 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
         "addresses",
         nargs="*",
         metavar="address",
-        help=f"host:port of any member (default: RAFTKV_ADDRESSES, the profile, or {client_arguments.DEFAULT_ADDRESS})",
+        help="host:port of any member (default: RAFTKV_ADDRESSES, the profile, RAFTKV_URL, or "
+        f"{client_arguments.DEFAULT_ADDRESS})",
     )
     parser.add_argument(
         "-c",

@@ -143,14 +143,13 @@ def checked_range(key: str | bytes | None, end: str | bytes | None, prefix: str 
     return start, range_end
 
 
-def addresses_in_environment() -> tuple[list[str], dict[str, Any]]:
-    """Like `checked_addresses`, for the variable RAFTKV_ADDRESSES. If the variable is not set, both the addresses and
-    the arguments are empty."""
-    addresses = _split(os.environ.get("RAFTKV_ADDRESSES", ""))
+def addresses_in_environment(variable: str = "RAFTKV_ADDRESSES") -> tuple[list[str], dict[str, Any]]:
+    """Like `checked_addresses`, for a variable. If it is not set, both the addresses and the arguments are empty."""
+    addresses = _split(os.environ.get(variable, ""))
     try:
         return checked_addresses(addresses) if addresses else ([], {})
     except WrongValue as error:
-        raise WrongValue(f"RAFTKV_ADDRESSES: {error}") from None
+        raise WrongValue(f"{variable}: {error}") from None
 
 
 def _split(addresses: str) -> list[str]:

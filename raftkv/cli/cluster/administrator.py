@@ -65,7 +65,7 @@ def as_administrator(arguments: argparse.Namespace, addresses: str | Sequence[st
                 f"name the administrator's folder with --profile DIR/{ADMIN}, or in {VARIABLE}; with your own CA, give "
                 "--cacert, --cert and --key"
             )
-        if not (addresses or "RAFTKV_ADDRESSES" in variables):
+        if not (addresses or variables.keys() & {"RAFTKV_ADDRESSES", "RAFTKV_URL"}):
             raise WrongUsage("give the address of a member, or set RAFTKV_ADDRESSES")
     folder = _folder_of_setup(profile, files["cert"])
     try:

@@ -71,8 +71,7 @@ class ObservedCluster:
         """The term and the commit index in the response from which `_addresses` was last updated."""
         if not self._addresses:
             reasons = ", ".join(f"{row.address} ({row.error})" for row in rows)
-            problem = cluster.search.with_hint(f"no member responds at {reasons}")
-            raise NotApplied(f"{problem}; nothing was read", "UNAVAILABLE")
+            raise NotApplied(f"no member responds at {reasons}; nothing was read", "UNAVAILABLE")
         self._observer = Observer(lambda: self._addresses, self._ask)
         self.close = self._observer.close
 

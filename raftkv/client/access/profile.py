@@ -6,10 +6,8 @@ cert-manager's `ca.crt`, `tls.crt` and `tls.key` is one too, and may lack the ad
 
 from __future__ import annotations
 
-import logging
 import os
 from collections.abc import Iterable
-from functools import cache
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -26,11 +24,6 @@ _ADVICE: Final = (
     "name a folder that `raftkv setup` or `raftkv app add` has written, such as DIR/admin or DIR/apps/NAME, or one "
     "with tls.crt, tls.key and ca.crt"
 )
-_LOG: Final = logging.getLogger("raftkv.client.profile")
-_UNUSED_URL: Final = (
-    "RAFTKV_URL names another cluster, but is not read by default: pass it as the address, or set RAFTKV_ADDRESSES"
-)
-"""This shows no part of the URL, since any part of a mistyped one may be the password."""
 _NO_CREDENTIALS: Final = {"profile": False, "tls": False, **dict.fromkeys(["ca", "cert", "key", "user", "password"])}
 
 
@@ -43,16 +36,15 @@ class Target(NamedTuple):
     """Whether the program has named neither addresses nor a profile."""
     follows_profile: bool = False
     """Whether the addresses are those of the profile."""
-    hint: str = ""
-    """Why the addresses are probably not those that the user means."""
 
 
 def choose_target(given: str | Iterable[str] | None, options: dict[str, Any]) -> Target:
     """Return the addresses and options that the client should use. Raises WrongValue and WrongType.
 
     Arguments override environment variables. Among the arguments, and likewise among the variables, explicit addresses
-    and files override those of a profile. Under pytest's option `raftkv_isolated`, a test cluster replaces the
-    variables' cluster, with its TLS settings and its login.
+    and files override those of a profile. RAFTKV_URL is read only if nothing else names a cluster, so that its login
+    goes to no other one. Under pytest's option `raftkv_isolated`, a test cluster replaces the variables' cluster, with
+    its TLS settings and its login.
     """
     addresses, in_url = ([], {}) if given is None else arguments.checked_addresses(given)
     options = options | in_url
@@ -67,6 +59,8 @@ def choose_target(given: str | Iterable[str] | None, options: dict[str, Any]) ->
                 addresses, of_test = arguments.checked_addresses(FIXTURES.isolated_url())
                 options |= _NO_CREDENTIALS | of_test
             FIXTURES.chosen_addresses.update(addresses)
+    if not (addresses or _has_addresses(options["profile"]) or arguments.addresses_in_environment()[0]):
+        addresses, options = _follow_url(options)
     named = options.pop("profile")
     folder = None
     if named is None and os.environ.get(VARIABLE):
@@ -76,8 +70,7 @@ def choose_target(given: str | Iterable[str] | None, options: dict[str, Any]) ->
     elif named not in (None, False):
         folder, members = _read("profile", named)
     if folder is None:
-        hint = "" if addresses or _is_default(os.environ.get("RAFTKV_URL", "")) else _UNUSED_URL
-        return Target(addresses or [arguments.DEFAULT_ADDRESS], options, None, is_default, hint=hint)
+        return Target(addresses or [arguments.DEFAULT_ADDRESS], options, None, is_default)
     if not (addresses or members):
         addresses = arguments.addresses_in_environment()[0]
     if not (addresses or members):
@@ -90,21 +83,21 @@ def choose_target(given: str | Iterable[str] | None, options: dict[str, Any]) ->
     return Target(addresses or members, options, folder, is_default, not addresses)
 
 
-@cache
-def warn_of_default(hint: str, process: int) -> None:
-    """Log a `Target.hint`, once for each process id."""
-    _LOG.warning("raftkv: the client uses the default address %s; %s", arguments.DEFAULT_ADDRESS, hint)
+def _has_addresses(profile: object) -> bool:
+    """Whether the argument `profile` names a cluster, or else the variable that is its default."""
+    if profile is None and os.environ.get(VARIABLE):
+        return bool(_read(VARIABLE, os.environ[VARIABLE])[1])
+    return profile not in (None, False) and bool(_read("profile", profile)[1])
 
 
-def _is_default(url: str) -> bool:
-    """Whether a client with this URL would use the cluster at the default address."""
-    try:
-        addresses, options = arguments.checked_addresses(url) if url.strip() else ([], {})
-        if not addresses and options.get("profile"):
-            addresses = _read("profile", options["profile"])[1]
-    except WrongValue:
-        return False
-    return not addresses or canonical(arguments.DEFAULT_ADDRESS) in map(canonical, addresses)
+def _follow_url(options: dict[str, Any]) -> tuple[list[str], dict[str, Any]]:
+    """Return the addresses of RAFTKV_URL, and the options, to which the URL adds those that are not given."""
+    addresses, in_url = arguments.addresses_in_environment("RAFTKV_URL")
+    given = {name: value for name, value in options.items() if value}
+    for owner, secret in ("user", "password"), ("cert", "key"):
+        if owner in given and given[owner] != in_url.get(owner):
+            in_url.pop(secret, None)
+    return addresses, options | in_url | given
 
 
 def addresses_in(profile: Path | None) -> list[str]:

@@ -46,14 +46,12 @@ class Cluster:
         timeout: float,
         access: Access = PLAIN,
         before: Cluster | None = None,
-        hint: str = "",
     ) -> None:
         """`timeout` is how long a call may take, in seconds: callers compute their deadlines from it. `before` is an
-        earlier `Cluster` with the same addresses. The new one takes over its list of members. `hint` is as for
-        `Search`."""
+        earlier `Cluster` with the same addresses. The new one takes over its list of members."""
         self.worker = Worker()
         self.access = access
-        self.search: Search = Search(self.worker, addresses, access, before.search if before else None, hint)
+        self.search: Search = Search(self.worker, addresses, access, before.search if before else None)
         self.timeout = timeout
         self._searchers: list[tuple[float, Callable[[KnownMember | None], object]]] = []
         """Callers that wait for a leader: the deadline of each, and the function to call with the leader or None."""

@@ -1,19 +1,22 @@
 """A URL holds a client's addresses, user, password and TLS, and no message shows its password."""
 
 import traceback
+from functools import partial
 from pathlib import Path
 from urllib.parse import quote
 
 import pytest
 
-from raftkv import AsyncClient, Client, NotApplied, WrongValue
+from raftkv import AsyncClient, Client, WrongValue
 from raftkv.cli.client import main
-from raftkv.client.access.profile import warn_of_default
+from raftkv.client.arguments import DEFAULT_ADDRESS
+from raftkv.client.internal import cluster_of, settings_of
 from raftkv.client.url import parse_url
+from raftkv.node.certificates import new_ca
 from tests.support.fake_cluster import FakeCluster
 from tests.support.fake_users import FakeUsers
-from tests.support.processes import free_addresses
 from tests.support.programs import run_main
+from tests.support.setup_folders import write_profile
 
 SECRET = "s3cret"
 
@@ -83,44 +86,58 @@ def test_wrong_url_is_refused_without_its_password(url, text):
 
 
 @pytest.fixture
-def default_address(monkeypatch):
-    """An unused address, which takes the place of the default one."""
-    [address] = free_addresses(1)
-    monkeypatch.setattr("raftkv.client.arguments.DEFAULT_ADDRESS", address)
+def set_url(monkeypatch):
     monkeypatch.delenv("RAFTKV_ADDRESSES")
-    warn_of_default.cache_clear()
-    return address
+    return partial(monkeypatch.setenv, "RAFTKV_URL")
 
 
-@pytest.mark.parametrize("url", [f"raftkv://ann:{SECRET}@a:1", f"raftkv://ann:{SECRET}", "raftkv://?profile=missing"])
-def test_client_that_ignores_raftkv_url_warns_once_and_says_so_in_errors(default_address, monkeypatch, caplog, url):
-    monkeypatch.setenv("RAFTKV_URL", url)
-    with Client(timeout=0.1) as client, Client():
-        assert default_address in repr(client)
-        with pytest.raises(NotApplied, match="RAFTKV_URL names another cluster") as raised:
-            client.get("k")
-    assert caplog.text.count("RAFTKV_URL names another cluster") == 1
-    assert SECRET not in caplog.text + str(raised.value)
+def settings(*arguments, **options):
+    """The client's first address, its login and its timeout. The client does not connect."""
+    with Client(*arguments, **options) as client:
+        cluster = cluster_of(client)
+        login = cluster.access.arguments["user"], cluster.access.arguments["password"]
+        return settings_of(client).addresses[0], *login, cluster.timeout
 
 
-@pytest.mark.parametrize("command", [["get", "k"], ["doctor"]])
-def test_command_line_says_that_it_ignores_raftkv_url(default_address, monkeypatch, command):
-    monkeypatch.setenv("RAFTKV_URL", f"raftkv://ann:{SECRET}@a:1")
-    done = run_main(main, "--json", "--timeout", "0.1", *command)
-    assert b"RAFTKV_URL names another cluster" in done.out
-    assert SECRET.encode() not in done.out + done.errors
+def test_client_and_command_line_follow_raftkv_url(set_url):
+    with FakeCluster(1) as cluster:
+        set_url(f"raftkv://{cluster.addresses[0]}")
+        with Client() as client:
+            client.set("colour", "blue")
+        assert run_main(main, "get", "colour").out == b"blue\n"
 
 
-@pytest.mark.parametrize("url", ["", "raftkv://?timeout=3", "raftkv://localhost:{port}?members=a:1"])
-def test_raftkv_url_that_names_no_other_cluster_causes_no_warning(default_address, monkeypatch, caplog, url):
-    monkeypatch.setenv("RAFTKV_URL", url.format(port=default_address.rpartition(":")[2]))
-    Client().close()
-    assert caplog.text == ""
+def test_raftkv_url_supplies_only_the_arguments_that_are_left_out(set_url):
+    set_url(f"raftkv://ann:{SECRET}@a:1?timeout=3")
+    assert settings() == ("a:1", "ann", SECRET, 3)
+    assert settings(timeout=1, user="bob", password="own") == ("a:1", "bob", "own", 1)
+    assert settings("raftkv://?timeout=2") == ("a:1", "ann", SECRET, 2)
+    with pytest.raises(WrongValue, match="password is missing"):
+        Client(user="bob")
 
 
-def test_client_with_addresses_does_not_warn_of_raftkv_url(default_address, monkeypatch, caplog):
-    monkeypatch.setenv("RAFTKV_URL", "raftkv://a:1")
-    Client(default_address).close()
-    monkeypatch.setenv("RAFTKV_ADDRESSES", default_address)
-    Client().close()
-    assert caplog.text == ""
+@pytest.mark.parametrize("url", [f"raftkv://ann:{SECRET}@a:1?timeout=3", "nonsense"])
+def test_no_part_of_raftkv_url_is_used_if_something_else_names_the_cluster(set_url, monkeypatch, tmp_path, url):
+    set_url(url)
+    write_profile(profile := tmp_path / "profile", "shop", ["b:2"], new_ca("ca", 1))
+    expected = "b:2", None, None, 10
+    assert settings("b:2") == expected
+    assert settings(profile=profile) == expected
+    for variable, value in ("RAFTKV_ADDRESSES", "b:2"), ("RAFTKV_PROFILE", str(profile)):
+        with monkeypatch.context() as patch:
+            patch.setenv(variable, value)
+            assert settings() == expected
+
+
+@pytest.mark.parametrize("url", [f"raftkv://ann:{SECRET}", f"redis://ann:{SECRET}@a:1"])
+def test_wrong_raftkv_url_is_named_and_never_replaced_by_the_default_address(set_url, url):
+    set_url(url)
+    with pytest.raises(WrongValue, match=r"^RAFTKV_URL: ") as raised:
+        Client()
+    assert SECRET not in "".join(traceback.format_exception(raised.value))
+
+
+@pytest.mark.parametrize("url", ["", "raftkv://"])
+def test_raftkv_url_without_a_cluster_leaves_the_default_address(set_url, url):
+    set_url(url)
+    assert settings()[0] == DEFAULT_ADDRESS
