@@ -1,5 +1,5 @@
-"""What a node knows of the jobs and keys of contrib/celery, for its figures of a queue and its count of leases. No
-result of the state machine depends on it."""
+"""What a node knows of the jobs and keys of contrib/celery, for its figures of a queue and its count of leases, and
+what IMPORT knows of them. No result of the state machine depends on it."""
 
 from __future__ import annotations
 
@@ -37,6 +37,14 @@ def is_sign_of_life(key: bytes) -> bool:
     """Whether the key's lease is a sign of life: one that belongs to no client, and that each use renews
     (client/keys/signs_of_life.py). A snapshot does not record a lease's kind, so only the key's name tells."""
     return _SIGN_OF_LIFE_KEY.search(key, len(key) - _SEARCHED_BYTES) is not None
+
+
+def chord_counter_of(key: bytes) -> bytes:
+    """For the key of a chord's finished part, return the key whose version counts these parts (celery/chords.py). The
+    result is empty for any other key."""
+    before, marker, rest = key.partition(b"chord-unlock-")
+    group, is_part, _ = rest.partition(b"/part/")
+    return before + marker + group + b"/count" if is_part else b""
 
 
 def is_control_queue(name: bytes) -> bool:

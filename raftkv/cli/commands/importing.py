@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 import math
 import time
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple, TypeVar
@@ -26,6 +26,7 @@ from raftkv.client.internal import call_leader, run_on_store
 from raftkv.client.keys.transactions import Absent, Delete, Put
 from raftkv.client.store import RemoteStore
 from raftkv.protocol import signatures as ops
+from raftkv.protocol.celery_jobs import chord_counter_of
 from raftkv.protocol.checks import MAX_OPERATIONS, MAX_REQUEST_BYTES
 from raftkv.protocol.lock_keys import SCHEDULE_RECORD
 from raftkv.protocol.operations import MAX_TTL_S, encode_arguments
@@ -79,7 +80,11 @@ class Import:
         jobs = _extract_jobs(keys)
         records = [keys.pop(key) for key in [*keys] if key.endswith(SCHEDULE_RECORD) or _failed_job_of(key)]
         failed = {key: keys.pop(key) for key in [*keys] if split_key(key)[1] == FAILED}
+        parts = Counter(filter(None, map(chord_counter_of, keys)))
+        counters = [(keys.pop(key), count) for key, count in parts.items() if key in keys]
         self._write_keys(keys.values())
+        for counter, count in counters:
+            self._write_chord_counter(counter, count)
         self._write_keys(sorted(failed.values(), key=lambda job: job.created), keeps_order=True)
         for batch in _batches(jobs):
             self._write_jobs(batch)
@@ -131,6 +136,22 @@ class Import:
                 failures.append((error, put))
         if failures:
             raise self._failure(failures)
+
+    def _write_chord_counter(self, counter: ExportedKey, parts: int) -> None:
+        """Write the key until its version is the number of finished parts. Otherwise the chord would never end."""
+        if (ttl := _seconds_left(counter)) == 0:
+            self._expired += 1
+            return
+        try:
+            existing = self._client.entry(counter.key)
+            writes = range(existing.version if existing else 0, parts)
+            for first in range(0, len(writes), MAX_OPERATIONS):
+                some = writes[first : first + MAX_OPERATIONS]
+                for future in [self._client.set_async(counter.key, counter.value, ttl) for _ in some]:
+                    future.result()
+        except Error as error:
+            raise self._failure([(error, Put(counter.key, counter.value))]) from None
+        self._count(1, bool(writes) or not self._only_missing)
 
     def _write_jobs(self, batch: list[_Job]) -> None:
         """Put the jobs, each at a revision of its own: the jobs of one revision would be ordered by their ids."""
