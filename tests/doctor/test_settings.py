@@ -25,8 +25,15 @@ def differences(*settings):
 
 def test_difference_is_named_without_the_member_that_reports_nothing():
     required = {"client_certs": "required"}
-    assert differences(required, {}) == ["CLIENT_CERTS differs: member 1 has required, member 2 has optional"]
+    optional = {"client_certs": "optional"}
+    assert differences(required, optional) == ["CLIENT_CERTS differs: member 1 has required, member 2 has optional"]
     assert differences(required, required) == []
+
+
+def test_default_of_client_certs_differs_from_the_former_one_only_with_a_ca(tmp_path):
+    optional, ca = {"client_certs": "optional"}, {"tls_ca": tmp_path / "ca.pem"}
+    assert differences({}, optional) == []
+    assert differences(ca, ca | optional) == ["CLIENT_CERTS differs: member 1 has auto, member 2 has optional"]
 
 
 @pytest.mark.parametrize(

@@ -48,7 +48,7 @@ def test_empty_founders_wait_beside_a_cluster_whose_tls_refuses_their_hosts(tmp_
     def start(id, founders):
         cert, key = authority.issue(f"node-{id}", (hosts[id],))
         settings = {"TLS_CERT": str(cert), "TLS_KEY": str(key), "TLS_CA": str(authority.ca)}
-        return RaftNode(id, founders, tmp_path / str(id), settings)
+        return RaftNode(id, founders, tmp_path / str(id), {**settings, "CLIENT_CERTS": "optional"})
 
     with start(1, addresses[0]) as alone:
         (client := alone.client(60, ca=authority.ca)).set("k", "v")

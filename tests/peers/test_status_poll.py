@@ -20,7 +20,7 @@ def test_refused_host_learns_the_members_and_the_leader_but_nothing_about_the_ke
     settings = {"TLS_CERT": str(own.cert), "TLS_KEY": str(own.key), "TLS_CA": str(authority.ca)}
     tls = server_tls(NodeConfig(tls_cert=other.cert, tls_key=other.key, tls_ca=authority.ca)).members
     with RaftNode(1, address, tmp_path / "node", settings) as node:
-        node.client(60, ca=authority.ca).set("k", "v")
+        node.client(60, ca=authority.ca, cert=own.cert, key=own.key).set("k", "v")
         StatusPoll(60, lambda _, reply: replies.put(reply)).ask(
             Membership(2, {2: "127.0.0.2:1"}, tls=tls), {1: address}
         )

@@ -119,7 +119,10 @@ def test_http_needs_a_port_of_its_own(make_cluster):
         ("TRANSPORT = grpcio\nPEER_TLS_NAME = member", "PEER_TLS_* can't be set"),
         ("TRANSPORT = grpcio\nTLS_CERT = config.ini\nTLS_CA = config.ini\nTLS_CRL = config.ini", "TLS_CRL"),
         ("TRANSPORT = grpcio\nTLS_CERT = config.ini\nPLAIN = on", "a port either has TLS or not"),
-        ("TRANSPORT = grpcio\nTLS_CERT = config.ini\nTLS_CA = config.ini", "CLIENT_CERTS can't be optional"),
+        (
+            "TRANSPORT = grpcio\nTLS_CERT = config.ini\nTLS_CA = config.ini\nCLIENT_CERTS = optional",
+            "CLIENT_CERTS can't be optional",
+        ),
         ("TRANSPORT = grpcio\nFOUNDING = init", "need TRANSPORT = builtin"),
         ("TRANSPORT = grpcio\nPEER_TLS = off", "need TRANSPORT = builtin"),
         ("HTTP_LISTEN = {address}", "HTTP_LISTEN is for TRANSPORT = grpcio"),

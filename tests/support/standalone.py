@@ -81,7 +81,10 @@ class StandaloneCluster(RaftCluster):
         self.nodes = [self._node_type(self, id, address) for id, address in enumerate(self.founders, start=1)]
 
     def configure(self, settings: Mapping[str, object]) -> None:
-        """Change the settings of the nodes that are started from now on."""
+        """Change the settings of the nodes that are started from now on. As in a `RaftCluster`, clients need no
+        certificate unless the settings say so."""
+        if "TLS_CA" in settings and settings.get("TRANSPORT") != "grpcio":
+            settings = {"CLIENT_CERTS": "optional", **settings}
         write_config(self.config, settings)
 
     def __enter__(self) -> StandaloneCluster:

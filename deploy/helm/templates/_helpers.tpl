@@ -117,7 +117,9 @@ securityContext:
     {{- fail (printf "settings.%s: the chart decides this setting; remove it" $key) }}
   {{- end }}
 {{- end }}
-{{- range $key, $value := merge $own (.Values.settings | default dict) }}
+{{- /* Pods may have any address. A node before 2.0.0 refuses this setting. */}}
+{{- $defaults := ternary (dict) (dict "TRUSTED_NETWORKS" "*") (regexMatch `^[^@]*:v?[01]([._+-][^/:@]*)?(@.*)?$` .Values.image) }}
+{{- range $key, $value := merge $own (.Values.settings | default dict) $defaults }}
 - { name: RAFTKV_{{ $key }}, value: {{ replace "$" "$$" $value | quote }} }
 {{- end }}
 {{- end }}
