@@ -3,6 +3,7 @@
 import socket
 import ssl
 import threading
+import time
 from contextlib import suppress
 from types import SimpleNamespace
 
@@ -105,7 +106,7 @@ def test_slow_follower_is_asked_in_the_next_round(members, reason):
 def test_late_response_of_an_overloaded_leader_begins_no_search_at_once(members):
     members.search_for(2)
     members.respond(LEADER)
-    session = ClientSession(10.0)
+    session = ClientSession(10.0, time.time)
     supervisor = Supervisor(session, members.search, 10.0)
     session.submit(PendingCall(GET, b"key", b"", b"", members.now + 10.0))
     supervisor.poll(members.now)

@@ -108,4 +108,32 @@ SESSION = [
         "a client reports a lone write without a response as not applied",
         *("ClientSession.adopt_exchange", "call.in_doubt = 1", "call.in_doubt = 0"),
     ),
+    _mutant(
+        "a client keeps a session that has outlived its connection",
+        *("ClientSession._next_writes", "self.id != stream.session_id and", "False and"),
+    ),
+    _mutant(
+        "a lone write uses a session that has outlived its connection",
+        *("ClientSession.begin_exchange", "0 < self.id == stream.session_id", "self.id"),
+    ),
+    _mutant(
+        "new writes join those in doubt in a session that a copy may use",
+        *("ClientSession._next_writes", "end = min(end, self._next_sequence)", "pass"),
+    ),
+    _mutant(
+        "a client gives up a session while a write is in doubt",
+        *("ClientSession._next_writes", "in_flight or self._has_write_in_doubt()", "in_flight"),
+    ),
+    _mutant(
+        "a write does not wait until the former session is closed",
+        *("ClientSession._next_writes", "if self._closing or not self.id:", "if not self.id:"),
+    ),
+    _mutant(
+        "a client overlooks a pause that only the wall clock shows",
+        *("_Stream.note_use", "or abs(wall - self.used_wall) > HEALTH_CHECK_INTERVAL_S", ""),
+    ),
+    _mutant(
+        "a response from before a pause confirms the connection",
+        *("ClientSession.receive", "if reply.id >= stream.confirming_id:", "if True:"),
+    ),
 ]

@@ -7,6 +7,7 @@ import threading
 import time
 from concurrent.futures import Future, wait
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import grpc
@@ -233,26 +234,26 @@ def test_write_refused_for_old_rights_is_not_applied_after_a_later_one(
     cluster: FakeCluster, client: Client, is_in_same_message: bool
 ) -> None:
     client.set("key", "0")
-    later: list[Future[None]] = []
     release = threading.Event()
 
-    def write_later() -> None:
-        later.append(client.set_async("key", "2"))
+    def refuse_first(member: FakeMember, request: ClientRequest, stream: FakeStream) -> ClientReply | None:
+        batch = decode_batch(request.batch)
+        refused = Result(Status.FAILED, errors.OLD_AUTH_REVISION.number)
+        cluster.machine._sessions[batch.session].results[batch.operations[0].sequence] = refused
+        return lose_request(member, request, stream)
 
     if is_in_same_message:
-        has_arrived = script(cluster, then(write_later, refuse_for_old_rights))
+        cluster.next_calls(refuse_first)
     else:
-        has_arrived = script(cluster, refuse_for_old_rights, wait_for(release))
-    first = client.set_async("key", "1")
-    wait_until(has_arrived, "the first write is refused, or sent again")
-    if not is_in_same_message:
-        write_later()
-        assert later[0].exception(LONG) is None
-        release.set()
+        one_by_one = partial(setattr, client._driver._session, "_max_calls", 1)
+        cluster.next_calls(then(one_by_one, refuse_first), wait_for(release))
+    with in_one_message(client):
+        first, later = client.set_async("key", "1"), client.set_async("key", "2")
+    assert later.exception(LONG) is None
+    release.set()
     error = first.exception(LONG)
     assert isinstance(error, NotApplied)
     assert error.code == "ABORTED"
-    assert later[0].exception(LONG) is None
     assert client.get("key") == b"2"
 
 
@@ -307,7 +308,7 @@ def test_refused_write_is_sent_again_on_another_stream(cluster: FakeCluster, cli
     streams, calls = cluster.leader.streams, cluster.leader.calls
     cluster.next_calls(refuse(grpc.StatusCode.RESOURCE_EXHAUSTED))
     client.set("a", "2")
-    assert (cluster.leader.calls, cluster.leader.streams) == (calls + 2, streams + 1)
+    assert (cluster.leader.calls, cluster.leader.streams) == (calls + 4, streams + 1)  # two change the session
 
 
 def test_pauses_between_refused_reads_grow(

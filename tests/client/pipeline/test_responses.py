@@ -38,6 +38,8 @@ from tests.support.processes import free_addresses, wait_until
 from tests.support.state_driver import SETTINGS, Driver
 from tests.support.ways import UNLIKE, Futures, Tasks
 
+CHANGE_OF_SESSION = respond, respond
+
 
 def writes(cluster: FakeCluster) -> list[tuple[int, int, int]]:
     """Session, sequence number and mark of each write that arrived at a leader, openings and closings left out."""
@@ -345,7 +347,7 @@ def test_outcome_is_unknown_if_a_proxy_ends_the_stream(cluster: FakeCluster) -> 
         return None
 
     elsewhere = refuse(grpc.StatusCode.FAILED_PRECONDITION)
-    error = failure_of_a_write(cluster, elsewhere, lose_reply_to_a_proxy, *[elsewhere] * 100)
+    error = failure_of_a_write(cluster, elsewhere, *CHANGE_OF_SESSION, lose_reply_to_a_proxy, *[elsewhere] * 100)
     assert version(cluster) == 2
     assert isinstance(error, OutcomeUnknown)
 
@@ -377,7 +379,8 @@ def test_outcome_is_unknown_if_an_accepted_stream_ends(
 ) -> None:
     """The stream of the first write has got a response; after a refusal there is a new one."""
     later = [refuse(grpc.StatusCode.FAILED_PRECONDITION)] * 100
-    error = failure_of_a_write(cluster, *map(refuse, before), end_stream(code, "no; nothing has been done"), *later)
+    earlier = [step for each in before for step in (refuse(each), *CHANGE_OF_SESSION)]
+    error = failure_of_a_write(cluster, *earlier, end_stream(code, "no; nothing has been done"), *later)
     assert isinstance(error, OutcomeUnknown)
 
 

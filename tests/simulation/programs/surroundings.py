@@ -60,6 +60,7 @@ def client_surroundings(world: World) -> Iterator[None]:
     modules = [module for name, module in sorted(sys.modules.items()) if name.startswith("raftkv.client.")]
     changes: list[tuple[Any, str, Any]] = [(module, "time", time) for module in modules if hasattr(module, "time")]
     changes += [(module, "monotonic", time.monotonic) for module in modules if hasattr(module, "monotonic")]
+    changes += [(module, "wall_clock", time.time) for module in modules if hasattr(module, "wall_clock")]
     changes += [(module, "random", randomness) for module in modules if hasattr(module, "random")]
     changes += [
         (raftkv.client.runtime.clock, "_read", lambda: present().clock.with_suspends()),

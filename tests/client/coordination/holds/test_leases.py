@@ -92,6 +92,7 @@ class FakeStore:
         self.renewed = []
         self.revoked = []
         self.at_start_over = []
+        self.connection = object()
         self.cluster = SimpleNamespace(
             search=SimpleNamespace(distance_s=0.0), worker=SimpleNamespace(refusal=lambda: None)
         )
@@ -121,7 +122,7 @@ class FakeStore:
             raise NotApplied("no leader", "UNAVAILABLE")
         return 10
 
-    async def revoke(self, lease):
+    async def revoke(self, lease, is_void=None):
         self.revoked.append(lease)
 
 
@@ -298,6 +299,36 @@ async def test_lease_without_keys_is_kept_for_the_next_lock_unless_it_was_lost(c
     assert (following.id, {*store.revoked}) == ((0, {lease.id}) if is_lost else (lease.id, set()))
 
 
+@pytest.mark.parametrize("use", ["reuse", "timer", "close"])
+async def test_spare_lease_of_a_former_connection_is_neither_reused_nor_revoked(clock, store, use):
+    renewer = LeaseRenewer(store)
+    (await AsyncLease(renewer, 10).grant()).retire(has_keys=False)
+    store.connection = object()
+    if use == "reuse":
+        assert not renewer.reuse(AsyncLease(renewer, 10), 10, clock.now)
+    elif use == "timer":
+        clock.now += 6
+    else:
+        await renewer.close()
+    await asyncio.gather(*store.tasks)
+    assert store.revoked == []
+
+
+async def test_revocation_of_a_spare_lease_is_not_repeated_on_another_connection(clock, store):
+    async def lose_connection(lease, is_void):
+        attempts.append(is_void())
+        store.connection = object()
+        attempts.append(is_void())
+        raise NotApplied("the connection has ended", "UNAVAILABLE")
+
+    renewer, attempts, store.revoke = LeaseRenewer(store), [], lose_connection
+    (await AsyncLease(renewer, 10).grant()).retire(has_keys=False)
+    clock.now += 6
+    await asyncio.gather(*store.tasks)
+    await renewer.await_revocations(10)
+    assert attempts == [False, True]
+
+
 async def test_leases_that_are_due_at_similar_times_share_requests(clock, store):
     renewer = LeaseRenewer(store)
     for _ in range(1200):
@@ -327,7 +358,7 @@ async def test_client_that_is_closed_during_a_slow_grant_gets_no_lease(clock, st
 
 @pytest.mark.parametrize("is_lost", [False, True], ids=["acknowledged", "lost"])
 async def test_wait_for_acknowledgements_does_not_include_the_revocation(clock, store, is_lost):
-    async def hang(*_):
+    async def hang(*_, is_void=None):
         await is_over.wait()
 
     async def acknowledge():
@@ -350,7 +381,7 @@ def test_lease_that_ends_during_an_outage_is_revoked_after_it(clock, store, is_k
     async def main():
         revoke, is_over = store.revoke, asyncio.Event()
 
-        async def fail(lease=0):
+        async def fail(lease=0, is_void=None):
             if not is_over.is_set():
                 raise NotApplied("no leader", "UNAVAILABLE")
             await revoke(lease)
