@@ -589,7 +589,7 @@ def test_run_that_is_due_during_an_outage_is_sent_once_afterwards(beat, lone, pr
 
 @slow_test
 def test_command_of_the_manual_sends_tasks_in_one_process(start, client, tmp_path):
-    page = ROOT / "docs/programming/schedules.md"
+    page = ROOT / "docs/programming/celery-beat.md"
     write_programs(page, tmp_path)
     [command] = re.findall(r"^celery .*", page.read_text(), re.M)
     first = start("-m", *shlex.split(command))
