@@ -6,6 +6,7 @@ import inspect
 import logging
 import time
 import weakref
+from collections import OrderedDict
 from collections.abc import Callable, Generator, ItemsView, Iterator, Mapping, ValuesView
 from contextlib import suppress
 from functools import partial
@@ -26,6 +27,9 @@ _LOG: Final = logging.getLogger(__name__)
 T = TypeVar("T")
 OnChange = Callable[[bytes, bytes | None], object]
 """Takes a key and its value, or None if the key has been deleted."""
+_Items = dict[bytes | None, Any]
+"""Key -> value, and None -> the number of keys. One atomic `update` applies a whole transaction, so other threads never
+see a part of it. Since `update` can't delete, a deleted key has the value None for a moment."""
 
 
 class _Copy(Mapping[bytes, bytes]):
@@ -41,14 +45,12 @@ class _Copy(Mapping[bytes, bytes]):
         self._is_closed = False
         self._begin = begin
         self._on_change = on_change
-        self._items: dict[bytes, bytes] = {}
-        """The keys and values. The dict is either changed by a single atomic operation or replaced as a whole, so other
-        threads never see a part of a transaction."""
+        self._items: _Items = {None: 0}
         self._feed: Feed | None = None
         self._error: Error | None = None
         """Why the cluster has refused to send more changes. All reads raise it."""
         self._tasks: list[Task] = []
-        self._pending: dict[bytes, bytes | None] = {}
+        self._pending: OrderedDict[bytes, bytes | None] = OrderedDict()
         """Changed keys for which `on_change` has not been called yet, each with its value before these changes."""
         self._has_pending = Signal()
         self._next_feed: Feed | None = None
@@ -75,7 +77,7 @@ class _Copy(Mapping[bytes, bytes]):
         text = f"the mirror was begun before a fork, or in another test: write `await mirror` once; {NOT_READ}"
         raise NotApplied(text, "FAILED_PRECONDITION")
 
-    def _current(self) -> dict[bytes, bytes]:
+    def _current(self) -> _Items:
         if self._feed is None:
             raise NotApplied("the mirror has not begun: write `await client.mirror(...)`", "FAILED_PRECONDITION")
         if TEST_ADDRESSES:
@@ -89,7 +91,10 @@ class _Copy(Mapping[bytes, bytes]):
         return self._items
 
     def __getitem__(self, key: str | bytes) -> bytes:
-        return self._current()[as_bytes("key", key)]
+        value: bytes | None = self._current()[encoded := as_bytes("key", key)]
+        if value is None:
+            raise KeyError(encoded)
+        return value
 
     @overload
     def get(self, key: str | bytes) -> bytes | None: ...
@@ -98,22 +103,24 @@ class _Copy(Mapping[bytes, bytes]):
     def get(self, key: str | bytes, default: bytes | T) -> bytes | T: ...
 
     def get(self, key: str | bytes, default: object = None) -> object:
-        return self._current().get(as_bytes("key", key), default)
+        value = self._current().get(as_bytes("key", key))
+        return default if value is None else value
 
     def __iter__(self) -> Iterator[bytes]:
-        return iter(self._current().copy())
+        return iter(_snapshot(self._current()))
 
     def __len__(self) -> int:
-        return len(self._current())
+        count: int = self._current()[None]
+        return count
 
     def items(self) -> ItemsView[bytes, bytes]:
-        return self._current().copy().items()
+        return _snapshot(self._current()).items()
 
     def values(self) -> ValuesView[bytes]:
-        return self._current().copy().values()
+        return _snapshot(self._current()).values()
 
     def __repr__(self) -> str:
-        return f"{type(self).__name__}({self._items.copy()!r})"
+        return f"{type(self).__name__}({_snapshot(self._items)!r})"
 
     # ---- in the background -------------------------------------------------------------------------------------------
 
@@ -181,20 +188,21 @@ class _Copy(Mapping[bytes, bytes]):
                 _LOG.error("a mirror has ended: %s", error)
 
     def _apply(self, events: list[Event]) -> None:
-        before = self._items
-        changed = {event.key: before.get(event.key) for event in events}
-        puts = {event.key: event.value for event in events if event.value is not None}
-        if len(puts) == len(events):
-            before.update(puts)
-        elif len(events) == 1 and events[0].kind == "delete":
-            before.pop(events[0].key, None)
-        else:
-            after = before.copy()
-            for event in events:
-                _change(after, event)
-            self._items = after
-            if any(event.kind == "reset" for event in events):
-                changed = {key: before.get(key) for key in before.keys() | after.keys()}
+        is_reset = False
+        values: dict[bytes, bytes | None] = {}
+        for event in events:
+            if event.kind == "reset":
+                is_reset = True
+                values.clear()
+            else:
+                values[event.key] = event.value
+        items = self._items
+        changed = {key: items.get(key) for key in values}
+        if is_reset:
+            changed.update(_snapshot(items))
+            items = {None: 0}
+        _update(items, values)
+        self._items = items
         if self._on_change is not None:
             for key, value in changed.items():
                 self._pending.setdefault(key, value)
@@ -205,8 +213,7 @@ class _Copy(Mapping[bytes, bytes]):
             await self._has_pending.wait()
             self._has_pending.clear()
             while self._pending:
-                key = next(iter(self._pending))
-                previous = self._pending.pop(key)
+                key, previous = self._pending.popitem(last=False)
                 value = self._items.get(key)
                 if value != previous:
                     try:
@@ -216,13 +223,22 @@ class _Copy(Mapping[bytes, bytes]):
                         _LOG.exception("on_change of a mirror has failed")
 
 
-def _change(items: dict[bytes, bytes], event: Event) -> None:
-    if event.kind == "reset":
-        items.clear()
-    elif event.value is None:
-        items.pop(event.key, None)
-    else:
-        items[event.key] = event.value
+def _update(items: _Items, values: dict[bytes, bytes | None]) -> None:
+    """Set the keys to these values in one atomic step. None deletes a key."""
+    deleted = [key for key, value in values.items() if value is None]
+    replaced = sum([items.get(key) is not None for key in values])
+    changes: _Items = {None: items[None] - replaced + len(values) - len(deleted)}
+    changes.update(values.items())
+    items.update(changes)
+    for key in deleted:
+        del items[key]
+
+
+def _snapshot(items: _Items) -> dict[bytes, bytes]:
+    """Return an atomic copy of the keys and values."""
+    copy: dict[Any, Any] = items.copy()
+    count = copy.pop(None)
+    return copy if len(copy) == count else {key: value for key, value in copy.items() if value is not None}
 
 
 class AsyncMirror(_Copy):
