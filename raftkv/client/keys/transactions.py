@@ -253,12 +253,15 @@ class Outcome:
         self.revision = response.header.revision
         """The cluster's revision after the transaction."""
         carried_out = request.success if response.succeeded else request.failure
-        self._ranges = [each.request_range for each in carried_out if each.HasField("request_range")]
+        ranges = [each.request_range for each in carried_out if each.HasField("request_range")]
+        self._first_keys = {each.key for each in ranges}
+        self._ranges = [each for each in ranges if each.range_end]
         found = [each.response_range.kvs for each in response.responses if each.HasField("response_range")]
         self.reads = [[*map(entry_of, each)] for each in found]
         """For each `Get`, in order, the entries that it has read."""
         self.entries = [*chain.from_iterable(self.reads)]
         """The same entries in one list."""
+        self._by_key: dict[bytes, Entry] | None = None
 
     def __bool__(self) -> bool:
         return self.succeeded
@@ -270,9 +273,16 @@ class Outcome:
         """Return the key's entry from the first `Get` that found the key; None if no `Get` found it. Raises WrongValue
         if no `Get` that was carried out includes the key."""
         wanted = as_bytes("key", key)
-        if not any(_includes(range, wanted) for range in self._ranges):
+        if self._by_key is None:
+            self._by_key = {entry.key: entry for entry in reversed(self.entries)}
+        entry = self._by_key.get(wanted)
+        if (
+            entry is None
+            and wanted not in self._first_keys
+            and not any(_includes(each, wanted) for each in self._ranges)
+        ):
             raise WrongValue(f"the transaction has not read {wanted!r}")
-        return next((entry for entry in self.entries if entry.key == wanted), None)
+        return entry
 
     def get(self, key: Text) -> bytes | None:
         """As `entry`, but return only the value."""
@@ -281,4 +291,4 @@ class Outcome:
 
 
 def _includes(range: RangeRequest, key: bytes) -> bool:
-    return range.key == key or (range.key <= key and (key < range.range_end or range.range_end == NO_END))
+    return range.key <= key and (key < range.range_end or range.range_end == NO_END)

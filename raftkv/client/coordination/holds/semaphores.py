@@ -15,6 +15,7 @@ from raftkv.client.arguments import Seconds, checked_name, checked_ttl
 from raftkv.client.coordination.holds.holding import AsyncReleasing, Releasing
 from raftkv.client.coordination.holds.leases import LeaseRenewer, OnLost
 from raftkv.client.coordination.holds.locks import AsyncLock, Lock
+from raftkv.client.coordination.holds.permits import Group, Permits, newest
 from raftkv.client.errors import NotHeld
 from raftkv.client.inheritance import renewal_lock
 from raftkv.client.keys.entries import checked_number
@@ -29,10 +30,9 @@ def shared_lock(
 
 
 class _Owner(NamedTuple):
-    """Who has acquired a permit."""
+    """A thread, and its scope in the current context."""
 
     caller: object
-    """The thread or task."""
     scope: object
     """See `AsyncSemaphore._scope`."""
 
@@ -66,15 +66,14 @@ class AsyncSemaphore(AsyncReleasing):
         self._name = checked_name(name)
         ttl = checked_ttl(ttl)
         self._new_permit = partial(shared_lock, renewer, name, ttl, on_lost, PERMIT, count)
-        self._permits: dict[AsyncLock, _Owner] = {}
-        """The held permits and their owners, oldest first. Removing an item is atomic."""
+        self._permits = Permits()
         self._deferred: list[set[AsyncLock]] = []
         """One set for each `with` block that has ended without knowing which permit was its own. The set has all
         permits that were held at that moment, so it includes the block's permit."""
         self._renewer = renewer
 
     def __repr__(self) -> str:
-        return f"<AsyncSemaphore {self._name!r}, holds {len(self._permits)}>"
+        return f"<AsyncSemaphore {self._name!r}, holds {len(self._permits.held)}>"
 
     async def __aenter__(self) -> AsyncLock:
         """Return the permit, which has the methods of a lock."""
@@ -88,24 +87,21 @@ class AsyncSemaphore(AsyncReleasing):
 
     async def release(self) -> None:
         """Release a permit. Raises NotHeld if there is none, or if it was lost."""
-        caller = self._caller()
-        permits = self._permits.copy()
-        own = [permit for permit, owner in permits.items() if owner.caller == caller]
-        await self._release_first([*reversed(own), *permits])  # a caller that has no permit releases the oldest
+        await self._release_next(self._permits.of_callers.get(self._caller()))
 
     async def _end_block(self, has_failed: bool) -> None:
         """Release the block's permit. If it is unknown which one that is, defer the release: a guess could take the
         permit of a block that is still open."""
         if own := self._own_permits():
-            return await self._release_first([*reversed(own), *self._permits.copy()])
+            return await self._release_next(own)
         self._renewer.store.renew()
         if len(candidates := call_locked(renewal_lock(), self._defer_if_ambiguous)) > 1:
             return self._release_deferred()
-        return await self._release_first([*(candidates or self._permits.copy())])
+        return await self._release_next(Group.fromkeys(candidates, ()))
 
     def _defer_if_ambiguous(self) -> set[AsyncLock]:
         """Return the permits that the ending block may have. The permits and blocks of a parent process don't count."""
-        candidates = {permit for permit in self._permits.copy() if permit._epoch == self._renewer.epoch}
+        candidates = {permit for permit in [*self._permits.held] if permit._epoch == self._renewer.epoch}
         if len(candidates) > 1:
             self._deferred = [*(earlier for earlier in self._deferred if earlier & candidates), candidates]
         return candidates
@@ -117,24 +113,25 @@ class AsyncSemaphore(AsyncReleasing):
             # Each set in `_deferred` includes all permits of the earlier sets that are still held. So if the n-th set
             # has at most n permits that are still held, each of them belongs to one of the first n ended blocks.
             for ended in range(len(self._deferred), 0, -1):
-                if len(unused := self._deferred[ended - 1].intersection(self._permits.copy())) <= ended:
+                if len(unused := self._deferred[ended - 1].intersection([*self._permits.held])) <= ended:
                     del self._deferred[:ended]
                     for permit in unused:
-                        if self._permits.pop(permit, None) is not None:
+                        if self._permits.remove(permit):
                             permit.give_back()
                     return
 
         if self._deferred:
             call_locked(renewal_lock(), release_unused)
 
-    async def _release_first(self, permits: list[AsyncLock]) -> None:
-        """Release the first of these permits that no other thread has released."""
-        for permit in permits:
+    async def _release_next(self, own: Group | None) -> None:
+        """Release the newest of these permits that no other thread has released, or else the oldest of all."""
+        while (permit := self._permits.next_to_release(own)) is not None:
             try:
-                if self._permits.pop(permit, None) is not None:
+                if self._permits.remove(permit, own):
                     self._release_deferred()
                     return await permit.release()
             except BaseException:
+                self._permits.remove(permit, own)
                 permit.give_back()
                 raise
         raise NotHeld("not held: no permit was acquired, or all have been released")
@@ -142,9 +139,10 @@ class AsyncSemaphore(AsyncReleasing):
     async def _acquire(self, permit: AsyncLock, blocking: bool, timeout: Seconds | None) -> bool:
         try:
             if is_held := await permit.acquire(blocking, timeout):
-                self._permits[permit] = _Owner(self._caller(), self._scope())
+                self._permits.add(permit, self._caller(), self._scope())
             return is_held
         except BaseException:
+            self._permits.remove(permit)
             permit.give_back()
             raise
 
@@ -160,16 +158,16 @@ class AsyncSemaphore(AsyncReleasing):
             return id(frame)  # storing the frame itself would keep its local variables alive
         return _scope_of_thread(self._caller()) if self._renewer.for_threads else self._caller()
 
-    def _own_permits(self) -> list[AsyncLock]:
-        scope = self._scope()
-        return [permit for permit, owner in self._permits.copy().items() if owner.scope == scope]
+    def _own_permits(self) -> Group:
+        return self._permits.of_scopes.get(self._scope()) or Group()
 
     def _holds(self) -> int:
         return len(self._own_permits())
 
     def _unwind(self, holds: int) -> None:
-        for permit in self._own_permits()[max(holds, 0) :]:
-            self._permits.pop(permit, None)
+        own = self._own_permits()
+        while len(own) > max(holds, 0) and (permit := newest(own)) is not None:
+            self._permits.remove(permit, own)
             permit.give_back()
         self._release_deferred()
 

@@ -6,11 +6,15 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from contextvars import copy_context
 from itertools import permutations
+from types import SimpleNamespace
 
 import pytest
 
 from raftkv import AsyncClient, NotHeld
+from raftkv.client.coordination.holds.semaphores import AsyncSemaphore
+from tests.support.costs import lines_run
 from tests.support.processes import wait_until
+from tests.support.steps import finish
 
 
 def test_semaphore_admits_as_many_as_it_has_permits(client):
@@ -157,3 +161,29 @@ def test_permit_that_a_generator_expression_has_entered_belongs_to_its_caller(cl
         with ExitStack() as stack:
             inner = tuple(stack.enter_context(semaphore) for _ in range(2))
         assert [permit.locked() for permit in (outer, *inner)] == [True, False, False]
+
+
+@pytest.mark.parametrize("is_owner", [True, False])
+def test_release_does_not_visit_the_other_permits(is_owner):
+    class Permit:
+        async def acquire(self, *_):
+            return True
+
+        async def release(self):
+            released.append(self)
+
+    def cost(count):
+        renewer = SimpleNamespace(for_threads=True)
+        semaphore = AsyncSemaphore(renewer, "many", count, 10, None)
+        permits = [Permit() for _ in range(count)]
+        for permit in permits:
+            finish(semaphore._acquire(permit, True, -1).__await__())
+        if not is_owner:
+            semaphore._caller = object
+        released.clear()
+        lines = lines_run(lambda: [(semaphore._holds(), finish(semaphore.release().__await__())) for _ in permits])
+        assert released == (permits[::-1] if is_owner else permits)
+        return lines
+
+    released = []
+    assert cost(300) <= 11 * cost(30)
