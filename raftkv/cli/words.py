@@ -32,36 +32,41 @@ class UsageError(NotApplied, ValueError):
 def first_word(text: str) -> tuple[str | None, str]:
     """Return the first word, or None, and the text after it. Raises ValueError if a closing quote is missing, or if
     other text follows the closing quote of a string with blanks, as in `"a b"c`."""
-    text = text.lstrip(BLANKS)
-    plain = _WORD.match(text)
+    word, end = _next_word(text, 0)
+    return word, text[end:]
+
+
+def _next_word(text: str, position: int) -> tuple[str | None, int]:
+    """Return the first word from this position on, or None, and where it ends."""
+    plain = _WORD.search(text, position)
     if plain is None:
-        return None, ""
-    if text.startswith(QUOTES):
-        word = ""
-        end = 0
+        return None, len(text)
+    start = end = plain.start()
+    if text.startswith(QUOTES, start):
+        parts = []
         while quotation := _QUOTATION.match(text, end):
             in_single, in_double = quotation.groups()
-            word += re.sub(r'\\(["\\])', r"\1", in_double) if in_single is None else in_single
+            parts.append(re.sub(r'\\(["\\])', r"\1", in_double) if in_single is None else in_single)
             end = quotation.end()
-        if end and text[end : end + 1] in ("", *BLANKS):
-            return word, text[end:]
-        if not 0 < end < plain.end():
-            if text[0] == '"' and '\\"' in text:
+        if parts and text[end : end + 1] in ("", *BLANKS):
+            return "".join(parts), end
+        if not start < end < plain.end():
+            if text[start] == '"' and '\\"' in text[start:]:
                 raise ValueError(
                     r"no closing quote at the end of a word: in double quotes \" is a quote and \\ a backslash, but "
                     "not in single quotes"
                 )
             raise ValueError('no closing quote at the end of a word: enclose the whole word in quotes, as in "a b"')
-    return plain[0], text[plain.end() :]
+    return plain[0], plain.end()
 
 
 def split(text: str) -> list[str]:
     """Return all words. Raises ValueError like `first_word`."""
     words = []
-    word, rest = first_word(text)
+    word, end = _next_word(text, 0)
     while word is not None:
         words.append(word)
-        word, rest = first_word(rest)
+        word, end = _next_word(text, end)
     return words
 
 

@@ -45,3 +45,19 @@ def test_quoted_words_are_read_back(quote):
     for _ in range(5000):
         words = ["".join(rng.choice("ab'\"\\ \n") for _ in range(rng.randrange(6))) for _ in range(rng.randrange(4))]
         assert split(" ".join(map(quote, words))) == words
+
+
+def test_split_does_not_copy_the_rest_of_the_line_for_each_word():
+    copied = []
+
+    class Line(str):
+        def __getitem__(self, where):
+            copied.append(len(part := Line(super().__getitem__(where))))
+            return part
+
+        def lstrip(self, characters):
+            return self[len(self) - len(super().lstrip(characters)) :]
+
+    line = Line("a 'b c' " * 500)
+    assert split(line) == ["a", "b c"] * 500
+    assert sum(copied) <= len(line)

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
+from collections.abc import Iterable
 from contextlib import suppress
 from difflib import get_close_matches
+from itertools import chain
 from typing import Any, Final
 
 from raftkv.cli.commands.interventions import cancel_by_force
@@ -14,8 +15,9 @@ from raftkv.cli.responses import FailedJobs, HeldJob, QueueRow, notify
 from raftkv.cli.streams import is_terminal
 from raftkv.cli.words import UsageError, printable, shown
 from raftkv.client.client import Client
-from raftkv.client.coordination.queues.cancellation import discard_failed, discard_jobs
-from raftkv.client.coordination.queues.failure_records import JobFailure, decode_record
+from raftkv.client.coordination.queues.cancellation import discard_failed, discard_jobs, in_groups
+from raftkv.client.coordination.queues.failure_records import JobFailure, decode_record, delete_records
+from raftkv.client.coordination.queues.retrying import FailedJob, in_ordered_groups, retry_group
 from raftkv.client.errors import Error, OutcomeUnknown
 from raftkv.client.internal import async_twin, partly_done, run_on_store
 from raftkv.client.keys.entries import Entry
@@ -147,12 +149,28 @@ def retry(client: Client, name: bytes, *given: bytes, all: bool = False) -> int:
         raise UsageError("expected RETRY name id ..., or RETRY name --all")
     client.queue(name)  # checks the name
     with counting("jobs retried") as progress:
-        return _retry_each(client, name, _failed_ids(client, name) if all else [*given], progress)
+        jobs = _failed_revisions(client, name) if all else [(id, 0) for id in given]
+        count = 0
+        for first in range(0, len(jobs), _RETRIED_AT_ONCE):
+            outcomes = _retry_page(client, name, jobs[first : first + _RETRIED_AT_ONCE])
+            count += outcomes.count(True)
+            errors = [each for each in outcomes if isinstance(each, Error)]
+            if errors and (count or any(isinstance(each, OutcomeUnknown) for each in errors)):
+                consequence = f"at least {count} of {len(jobs)} jobs are back in the queue: run it again for the others"
+                raise partly_done(errors[0], consequence)
+            if errors:
+                raise errors[0]
+            progress(count)
+        return count
 
 
-def _retry_each(client: Client, name: bytes, ids: list[bytes], progress: Callable[[int], None]) -> int:
-    async def outcome_of(id: Any) -> bool | Error:
-        """Retry one job, and return the result or the error. The id stays bytes, since it need not be UTF-8."""
+def _retry_page(client: Client, name: bytes, jobs: list[tuple[bytes, int]]) -> list[bool | Error]:
+    """Retry jobs, and return the results and errors. Each job has its id, and the revision at which it has failed. If
+    these are 0, the jobs are retried one by one."""
+    queue = async_twin(client.queue(name))
+
+    async def retry_one(id: Any) -> bool | Error:
+        """The id stays bytes, since it need not be UTF-8."""
         try:
             if await queue.retry(id):
                 return True
@@ -161,28 +179,38 @@ def _retry_each(client: Client, name: bytes, ids: list[bytes], progress: Callabl
         except Error as error:
             return error
 
-    queue = async_twin(client.queue(name))
-    count = 0
-    for first in range(0, len(ids), _RETRIED_AT_ONCE):
-        outcomes = run_on_store(client, RemoteStore.gather, map(outcome_of, ids[first : first + _RETRIED_AT_ONCE]))
-        count += outcomes.count(True)
-        for error in outcomes:
-            if isinstance(error, Error) and (count or any(isinstance(each, OutcomeUnknown) for each in outcomes)):
-                consequence = f"at least {count} of {len(ids)} jobs are back in the queue: run it again for the others"
-                raise partly_done(error, consequence)
-            if isinstance(error, BaseException):
-                raise error
-        progress(count)
-    return count
+    async def retry_together(store: RemoteStore, group: list[FailedJob]) -> list[bool | Error]:
+        try:
+            if not await retry_group(store, name, group):
+                return await store.gather(retry_one(job.id) for job in group)
+        except Error as error:
+            return [error]
+        moved.extend(job.id for job in group)
+        return [True] * len(group)
+
+    async def retry_groups(store: RemoteStore, groups: Iterable[list[FailedJob]]) -> list[bool | Error]:
+        outcomes = await store.gather(retry_together(store, group) for group in groups)
+        await store.gather(delete_records(store, name, ids) for ids in in_groups(moved))
+        return [*chain.from_iterable(outcomes)]
+
+    if not jobs[0][1]:
+        return run_on_store(client, RemoteStore.gather, (retry_one(id) for id, _ in jobs))
+    try:
+        values = client.get_many([name + FAILED + id for id, _ in jobs])
+    except Error as error:
+        return [error]
+    moved: list[bytes] = []
+    found = [FailedJob(*job, value) for job, value in zip(jobs, values, strict=True) if value is not None]
+    return run_on_store(client, retry_groups, in_ordered_groups(found))
 
 
-def _failed_ids(client: Client, name: bytes) -> list[bytes]:
-    """Return the ids of the failed jobs, in the order in which they failed.
+def _failed_revisions(client: Client, name: bytes) -> list[tuple[bytes, int]]:
+    """Return the id and the revision of each failed job, in the order in which they failed.
 
     All ids are read before any job is retried, since a retried job may fail again.
     """
     jobs = sorted((job.mod_revision, job.key) for job in scan_keys(client, name + FAILED))
-    return [key.removeprefix(name + FAILED) for _, key in jobs if is_failed_job(name, key)]
+    return [(key.removeprefix(name + FAILED), revision) for revision, key in jobs if is_failed_job(name, key)]
 
 
 def discard(client: Client, name: bytes, *given: bytes, all: bool = False) -> int:

@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from raftkv import Entry, NotApplied, QueueStats
+from raftkv import Entry, NotApplied, Put, QueueStats
 from raftkv.cli.client import main
 from raftkv.cli.commands import keys, queues
 from raftkv.client.coordination.queues.queue import AsyncQueue
@@ -178,6 +178,18 @@ def test_unclear_line_changes_nothing(refusal, mail, line):
     assert len(mail.failed) == 3
 
 
+def test_retry_of_all_moves_many_jobs_in_one_transaction(say, client):
+    ids = [f"{number:03}" for number in range(100)]
+    client.transaction(then=[Put(f"many/.failed/{id}", id) for id in ids])
+    client.set("many/.jobs/050", "put again")
+    before = client.transaction().revision
+    assert say("RETRY many --all") == "99\n"
+    assert client.transaction().revision - before == 3 + 31  # the group of job 050 is retried one by one
+    queue = client.queue("many", "text")
+    assert (dict(queue.failed), queue.count()) == ({"050": "050"}, 100)
+    assert client.get("many/.jobs/099") == b"099"
+
+
 def test_retry_that_fails_midway_says_how_far_it_got(refusal, mail, monkeypatch):
     retry = AsyncQueue.retry
 
@@ -187,6 +199,7 @@ def test_retry_that_fails_midway_says_how_far_it_got(refusal, mail, monkeypatch)
         return await retry(self, id)
 
     monkeypatch.setattr(AsyncQueue, "retry", fail_for_c)
+    mail.put("again", id="c")  # so that c is retried by itself
     line = refusal("RETRY mail --all")
     assert ("at least 2 of 3 jobs are back" in line, "nothing was done" in line) == (True, False)
 

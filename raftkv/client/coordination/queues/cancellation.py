@@ -24,10 +24,10 @@ from raftkv.wire.etcd.kv_pb2 import KeyValue
 if TYPE_CHECKING:
     from raftkv.client.store import RemoteStore
 
-_GROUP: Final = 32
+GROUP: Final = 32
 """The jobs in one transaction. With three keys each, they stay below the default MAX_TXN_OPS, and below the size of a
 deletion that the leader logs."""
-_PAGE: Final = 12 * _GROUP
+_PAGE: Final = 12 * GROUP
 """The jobs that are read and deleted together. Other clients wait while a member applies their transactions."""
 
 _KeysById = Mapping[bytes, KeyValue]
@@ -73,7 +73,7 @@ async def discard_jobs(store: RemoteStore, name: bytes, ids: Sequence[bytes]) ->
             for id in ids:
                 request.compare.append(Exists(name + FAILED + id).compare())
                 _add_deletion(request, name + FAILED + id)
-            if await _try_group(store, request):
+            if await try_group(store, request):
                 return len(ids)
         return sum(await store.gather(map(delete_job, ids)))
 
@@ -81,7 +81,7 @@ async def discard_jobs(store: RemoteStore, name: bytes, ids: Sequence[bytes]) ->
         return bool(await store.apply(Code.DELETE, name + FAILED + id, b"", b""))
 
     own = [id for id in dict.fromkeys(ids) if is_failed_job(name, name + FAILED + id)]
-    return sum(await store.gather(map(discard, _in_groups(own))))
+    return sum(await store.gather(map(discard, in_groups(own))))
 
 
 async def _remove_pages(
@@ -109,14 +109,14 @@ async def _cancel_page(store: RemoteStore, name: bytes, jobs: _KeysById) -> int:
             _add_cancellation(request, name, id, jobs[id], taken.get(id))
             if id in priorities:
                 _add_deletion(request, name + PRIORITY + id)
-        return len(ids) if await _try_group(store, request) else await cancel_each(ids)
+        return len(ids) if await try_group(store, request) else await cancel_each(ids)
 
     reads = [_read_between(store, name + part, min(jobs), max(jobs)) for part in (TAKEN, PRIORITY)]
     taken, priorities = await store.gather(reads)
     if taken is None or priorities is None:
         return await cancel_each([*jobs])
     unheld = [id for id, job in jobs.items() if not _is_held(job, taken.get(id))]
-    return sum(await store.gather(map(cancel_group, _in_groups(unheld))))
+    return sum(await store.gather(map(cancel_group, in_groups(unheld))))
 
 
 async def _read_between(store: RemoteStore, prefix: bytes, first_id: bytes, last_id: bytes) -> _KeysById | None:
@@ -127,7 +127,7 @@ async def _read_between(store: RemoteStore, prefix: bytes, first_id: bytes, last
     return None if found.more else _by_id(prefix, found.kvs)
 
 
-async def _try_group(store: RemoteStore, request: rpc.TxnRequest) -> bool:
+async def try_group(store: RemoteStore, request: rpc.TxnRequest) -> bool:
     """Apply a group's transaction. Returns False if a condition fails, or the cluster's limits are too low for it."""
     try:
         return (await store.transact(request)).succeeded
@@ -159,5 +159,5 @@ def _by_id(prefix: bytes, keys: Sequence[KeyValue]) -> _KeysById:
     return {each.key.removeprefix(prefix): each for each in keys}
 
 
-def _in_groups(items: list[bytes]) -> list[list[bytes]]:
-    return [items[begin : begin + _GROUP] for begin in range(0, len(items), _GROUP)]
+def in_groups(items: list[bytes]) -> list[list[bytes]]:
+    return [items[begin : begin + GROUP] for begin in range(0, len(items), GROUP)]
