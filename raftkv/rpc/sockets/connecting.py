@@ -3,7 +3,8 @@
 Each connection resolves the name again, because a container that restarts may have another address. Another thread does
 this, since the system's resolver may take longer than the caller can wait. If it does not respond in time, the
 addresses of its last response are tried. A late response counts too: while the first name server is down, each one
-takes five seconds.
+takes five seconds. Clients reconnect several times a second in an outage, so after a few lookups in a row, each
+response is used for two seconds.
 
 The addresses are tried in turn (RFC 8305): the next attempt begins as soon as one has failed, or is silent for a
 moment. The first connection that is established wins.
@@ -36,6 +37,9 @@ _SLOW_LOOKUP_S: Final = 1.0
 """A caller that knows earlier addresses of a name waits at most this long for new ones."""
 _WHILE_SLOW_S: Final = 0.05
 """Replaces _SLOW_LOOKUP_S after a slow lookup. A client opens several connections in a row, and their waits add up."""
+_LOOKUP_INTERVAL_S: Final = 2.0
+_LOOKUP_BURST: Final = 5
+"""A name is looked up once in this interval on average, but this many times in a row after a pause."""
 BLOCKED: Final = "this process blocks the connection"
 
 SocketAddress = tuple[int, int, int, str, tuple[Any, ...]]
@@ -183,10 +187,10 @@ class _Names:
 
     def resolve(self, host: str, port: int, seconds: float) -> list[SocketAddress]:
         """Return the addresses in the order in which to try them."""
-        try:
-            return _look_up(host, port, socket.AI_NUMERICHOST)
-        except socket.gaierror:
-            key = host, port  # `host` is a host name, not an IP address
+        key = host, port
+        if key not in self.by_place:
+            with suppress(socket.gaierror):  # `host` is a host name, not an IP address
+                return _look_up(host, port, socket.AI_NUMERICHOST)
         places = self.by_place.setdefault(key, _Name(host, port)).resolve(seconds)
         hosts = [place[4][0] for place in places]
         latest, is_right = self.latest.get(key, ("", False))
@@ -204,6 +208,10 @@ class _Name:
         self._next: Future[list[SocketAddress]] | None = None
         """The future for which all callers wait. Several lookups may run for it, and the first one to end sets the
         result."""
+        self._last: Future[list[SocketAddress]] | None = None
+        """The future of the latest lookup that has ended."""
+        self._rested_at = 0.0
+        """When a whole burst of lookups is allowed again."""
         self._lookups = 0
         self.is_slow = False
 
@@ -223,6 +231,11 @@ class _Name:
 
     def _begin(self) -> Future[list[SocketAddress]]:
         with self._lock:
+            now = monotonic()
+            if self._next is None:
+                if self._last is not None and self._rested_at - now > (_LOOKUP_BURST - 1) * _LOOKUP_INTERVAL_S:
+                    return self._last
+                self._rested_at = max(self._rested_at, now) + _LOOKUP_INTERVAL_S
             response = self._next or Future()
             # Start a further lookup if lookups are slow: the running one may have lost a packet, and a new one can end
             # first.
@@ -249,6 +262,7 @@ class _Name:
                 self._known = self._known or places
                 return
             self._next = None
+            self._last = response
             self.is_slow = monotonic() - began > _SLOW_LOOKUP_S
             if getattr(failure, "errno", 0) != socket.EAI_AGAIN:
                 self._known = places

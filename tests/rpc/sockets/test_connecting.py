@@ -199,3 +199,20 @@ def test_response_that_was_too_late_for_one_connection_serves_the_next(resolver,
 def test_zone_may_be_written_as_in_a_url():
     hosts = "[fe80::1%25eth0]", "[fe80::1%eth0]", "[fe80::1%251]"
     assert [*map(system_host, hosts)] == ["fe80::1%eth0", "fe80::1%eth0", "fe80::1%251"]
+
+
+@needs_loopback_addresses
+@pytest.mark.parametrize("error", [None, socket.EAI_NONAME, socket.EAI_AGAIN])
+def test_outage_causes_few_lookups_but_a_new_address_is_found(resolver, servers, monkeypatch, error):
+    def attempt_at(seconds):
+        monkeypatch.setattr(connecting, "monotonic", lambda: 1000 + seconds)
+        return reached(servers)
+
+    resolver.addresses = ["127.0.0.1"]  # nothing listens there
+    resolver.error = error and socket.gaierror(error, "no address")
+    for attempt in range(200):
+        with pytest.raises(OSError, match=r"refused|no address|does not respond"):
+            attempt_at(attempt * 0.3)
+    assert 30 <= resolver.asked <= 35
+    resolver.addresses, resolver.error = ["127.0.0.3"], None
+    assert attempt_at(62) == "127.0.0.3"
