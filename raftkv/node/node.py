@@ -134,6 +134,7 @@ class NodeRuntime:
             state_replaced=lambda: self._checks.comparison.state_replaced(),
             wall_clocks=lambda: wall_clocks(self.host),
             cpu_time=time.thread_time,
+            expects_history=True,
         )
 
     def _build_host(self, mode: StartMode) -> None:

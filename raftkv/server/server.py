@@ -123,7 +123,13 @@ class Server:
             self.read_locally,
             Encoder(self.backend.encoded_header),
             limits.watch_progress_interval,
-            WatchLimit(limits.max_watches, limits.share_per_address, limits.max_unsent_bytes // 2),
+            WatchLimit(
+                limits.max_watches,
+                limits.share_per_address,
+                limits.max_unsent_bytes // 2,
+                limits.max_name_bytes,
+                machine.find,
+            ),
         )
         self.leases = LeaseService(
             self.backend,
@@ -135,7 +141,9 @@ class Server:
             election_timeout,
             pending_handshakes,
         )
-        self.locks = Locks(self.kv, self.callers, self.leases, self.watches, partial(is_corrupt, machine))
+        self.locks = Locks(
+            self.kv, self.callers, self.leases, self.watches, partial(is_corrupt, machine), limits.max_name_bytes
+        )
         self.waits = Waits(self.backend)
         self.traffic = Traffic(machine, limits.slow_request)
         self.holders = Holders(self.backend, self.traffic.clients)

@@ -11,6 +11,7 @@ from typing import Any, Final, cast
 
 from google.protobuf.message import Message
 
+from raftkv.protocol.checks import check_request
 from raftkv.protocol.requests import AUTH_CHANGES, MESSAGES, request_operation
 from raftkv.protocol.status_login import TOKEN_PREFIX
 from raftkv.rpc import StatusCode
@@ -97,6 +98,7 @@ class UserService:
 
     @stepwise
     def change(self, request: Message, caller: Caller) -> Steps[object]:
+        check_request(request)
         kind = _KINDS[type(request)]
         if isinstance(request, rpc.AuthUserChangePasswordRequest) and request.strict:
             # Refuse a new password for a user who has no password. The state machine would ignore it, and report

@@ -2,15 +2,17 @@
 
 import base64
 import json
+from types import SimpleNamespace
 from urllib.request import urlopen
 
 import grpc
 import pytest
 
+from raftkv import NotApplied, Put
 from raftkv.testing import RaftCluster
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.etcd_calls import Calls, Watching
-from tests.support.long_tests import long_test
+from tests.support.long_tests import long_test, merge_test
 from tests.support.standalone import StandaloneCluster
 
 MIB = 1 << 20
@@ -74,3 +76,72 @@ def test_large_request_passes_gateway_log_watch_and_restart():
             node.kill()
         cluster.restore()
         assert cluster.client(timeout=60).get("k") == value
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with RaftCluster(3) as cluster:
+        yield cluster
+
+
+@pytest.fixture(params=["leader", "follower"])
+def calls(request, cluster):
+    with Calls((cluster.leader() if request.param == "leader" else cluster.followers()[0]).address) as calls:
+        yield calls
+
+
+@merge_test
+def test_repeated_comparisons_of_a_large_range_are_refused(cluster, calls):
+    for first in range(0, 1000, 100):
+        calls.KV.Txn(success=puts(1000)[first : first + 100])
+    every = rpc.Compare(key=b"0", range_end=b":", result=rpc.Compare.GREATER)
+    assert calls.KV.Txn(compare=[every] * 2, success=puts(1)).succeeded
+    for operations in puts(1), []:
+        assert "compare each range at most twice" in refusal(calls.KV.Txn, compare=[every] * 128, success=operations)
+    with pytest.raises(NotApplied, match="compare each range at most twice"):
+        cluster.client().transaction([SimpleNamespace(compare=lambda: every)] * 128, Put("k", ""))
+
+
+@merge_test
+def test_size_is_checked_before_a_request_is_decoded(calls):
+    def refusal_of(method, data):
+        return refusal(lambda: calls.channel.unary_unary(f"/etcdserverpb.{method}")(data, timeout=30))
+
+    for method in "KV/Txn", "KV/Range", "Cluster/MemberAdd":
+        assert "larger than max (3145728 vs. 2097152)" in refusal_of(method, b"\xff" * (3 * MIB))
+    assert "too many operations" in refusal_of("KV/Txn", b"\x0a\x00" * 500_000 + b"\xff")
+    assert "more than 131072 fields" in refusal_of("Cluster/MemberAdd", b"\x0a\x00" * 500_000)
+
+
+@merge_test
+def test_each_member_limits_names(calls):
+    long = bytes(16385)
+    assert "the user's name has 1025 bytes; at most 1024" in refusal(calls.Auth.UserAdd, name="u" * 1025, password="p")
+    assert "the role's name has 1026 bytes; at most 1024" in refusal(calls.Auth.RoleAdd, name="é" * 513)
+    assert "at most 16384" in refusal(calls.Auth.RoleGrantPermission, name="r", perm={"key": long})
+    assert "at most 16384" in refusal(calls.Lock.Lock, name=long)
+    assert "at most 16384" in refusal(calls.Election.Campaign, name=long)
+
+
+@merge_test
+def test_library_gets_definite_refusals_and_can_use_long_keys_that_are_stored(cluster):
+    client = cluster.client()
+    long = "n" * 20_000
+    with Calls(cluster.addresses[0]) as calls, client.watch("other") as other:
+        for refused in (
+            lambda: client.users.add("u", "p" * 73),
+            lambda: client.users.add(long, "p"),
+            lambda: client.users.add_role(long),
+            lambda: client.lock(long).acquire(),
+            lambda: client.semaphore(long, 2).acquire(),
+            lambda: client.watch(long).next(30),
+            lambda: client.watch("k" * 3 * MIB).next(30),
+        ):
+            with pytest.raises(NotApplied, match=r"bytes|larger than max"):
+                refused()
+        calls.KV.Put(key=long.encode())
+        with client.watch(long) as watch:
+            calls.KV.Put(key=long.encode(), value=b"new")
+            assert watch.next(30).value == b"new"
+        client.set("other", "v")
+        assert other.next(30).value == b"v"
