@@ -24,6 +24,10 @@ _SYNC_BYTES: Final = 512 << 10
 """Each time this many bytes are written, they are sent to the disk. More pending data would delay syncs of the log."""
 _MAX_UNSYNCED_BYTES: Final = 8 << 20
 """A writer that is faster than the disk waits for it each time this many bytes are written."""
+_PADDING_BYTES: Final = 8 << 20
+"""A large file's length is raised ahead of the writes in steps of this size, which takes no space. If a write extends a
+file, XFS reserves up to as much again as the file has, and that space is missing for the log and for the free-space
+check: a snapshot of 65 MiB took 128 MiB."""
 _RESERVED_BYTES: Final = 8 << 20
 """A snapshot must leave about this much space free on the disk, or its own size if that is less. If it filled the disk,
 a write of the log could fail at the same time, and that stops the node."""
@@ -58,6 +62,8 @@ class SnapshotFile:
         self._at_disks_pace = at_disks_pace
         self.name = path
         self.size = size
+        self._padded_size = 0
+        """The length of the unfinished file with its padding; 0 if it has none."""
         self.checksum = 0
         """The CRC32C of the bytes written so far."""
         self.is_finished = False
@@ -88,8 +94,11 @@ class SnapshotFile:
     def write(self, data: bytes) -> None:
         assert not self.is_finished
         with disk_errors(self.name):
-            self._file.write(self.size, data)
             end = self.size + len(data)
+            if end > max(self._padded_size, _SYNC_BYTES):
+                self._padded_size = end + _PADDING_BYTES
+                self._file.truncate(self._padded_size)
+            self._file.write(self.size, data)
             if self.size // _SYNC_BYTES != end // _SYNC_BYTES:
                 waits = self._at_disks_pace or self.size // _MAX_UNSYNCED_BYTES != end // _MAX_UNSYNCED_BYTES
                 self._file.sync() if waits else self._file.begin_sync()
@@ -106,6 +115,8 @@ class SnapshotFile:
 
     def finish(self) -> None:
         with disk_errors(self.name):
+            if self._padded_size:
+                self._file.truncate(self.size)
             self._file.sync()
             # If the file was deleted meanwhile, fail now. An error in `move_to` would stop the member.
             self._disk.inode(self.name)

@@ -1,8 +1,13 @@
 """How the file of a snapshot is written. Its use is tested in test_interface.py and test_storage.py."""
 
+import os
+
 import pytest
 
 from raftkv.storage.interface import StorageError
+from raftkv.storage.storage import Storage
+from tests.support.long_tests import slow_test
+from tests.support.loop_disks import loop_disk
 from tests.support.memory_disk import MemoryDisk
 from tests.support.storages import append, entries, open_storage
 
@@ -36,3 +41,19 @@ def test_small_snapshot_is_saved_on_a_nearly_full_disk():
     writer = open_storage(MemoryDisk(capacity_bytes=5 << 20)).begin_snapshot()
     write(writer, megabytes=2)
     writer.finish()
+
+
+@slow_test
+def test_snapshot_takes_only_its_own_size_on_xfs(tmp_path):
+    with (
+        loop_disk(tmp_path / "disk", "xfs") as disk,
+        Storage(disk.path / "node", member_id=1, members={1: "127.0.0.1:1"}) as storage,
+    ):
+        free, _ = storage.space()
+        writer = storage.begin_snapshot()
+        for _ in range(70):
+            write(writer, megabytes=1)
+            assert free - storage.space()[0] < writer.size + (2 << 20)
+        writer.finish()
+        assert os.path.getsize(writer.name) == writer.size
+        writer.discard()
