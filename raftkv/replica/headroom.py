@@ -3,6 +3,7 @@
 While the state is frozen for a save or a comparison, no overwritten value is freed, and no log entry is deleted. So the
 reader of the frozen state has to finish before the writes have used up the headroom. If it falls behind, it first stops
 pausing (`must_hurry`). If that does not suffice, the writes have to wait (`allowance`, and intake.py).
+They also wait from a save that has failed for lack of space until the next one begins, since they use up its space.
 """
 
 from __future__ import annotations
@@ -61,6 +62,8 @@ class Headroom:
         self.incoming_bytes = 0
         """The size of the snapshot that the leader is sending; 0 if there is none. Any thread may set this."""
         self.is_frozen = False
+        self.awaits_save = False
+        """Whether the last save has failed for lack of space, and no other has begun."""
         self._progress: Callable[[], float] = float
         self.must_hurry = False
         """Whether the reader of the frozen state has to work without pauses. Any thread may read this."""
@@ -213,6 +216,8 @@ class Headroom:
 
     def allowance(self) -> float:
         """By how many bytes the log may grow now. It is negative if the writes are ahead of the reader."""
+        if self.awaits_save:
+            return 0.0
         return self._left_of(_ALLOWED_SHARES) if self.is_frozen else math.inf
 
     def _left_of(self, shares: tuple[float, float]) -> float:

@@ -3,8 +3,8 @@
 A write passes three queues, in this order:
 
     gathered    A leader with a slow disk waits for more writers, so that they share a sync (gathering.py).
-    throttled   Writes would outrun a save or a comparison that is short of memory or disk space (headroom.py). At a
-                follower, the leader's entries wait here.
+    throttled   Writes would outrun a save or a comparison that is short of memory or disk space, or a save has
+                failed for lack of space (headroom.py). At a follower, the leader's entries wait here.
     blocked     A new cluster's founders have yet to get their votes (raft/founders.py), its history has yet to begin,
                 or a leader pauses.
 
@@ -77,7 +77,7 @@ class Intake:
         if self._gathers or self.gathered:
             self._durable_index = raft.log.durable_index
             inputs = self._gather(inputs, now)
-        if self.headroom.is_frozen or self.throttled:
+        if self.headroom.is_frozen or self.headroom.awaits_save or self.throttled:
             inputs = self._throttle(inputs, now)
         return inputs
 

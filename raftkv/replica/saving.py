@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Generator
 from dataclasses import dataclass, field
 from typing import Final, Protocol
@@ -68,6 +69,7 @@ class SnapshotFailed:
 
     save: Save
     reason: str
+    lacked_space: bool = False
 
 
 class Saver(Protocol):
@@ -83,6 +85,7 @@ class Saver(Protocol):
 def write_snapshot(save: Save, storage: LogStorage) -> Generator[None, None, SnapshotSaved | SnapshotFailed]:
     """Write a snapshot in steps, with a `yield` between them. Each step takes about a millisecond, plus disk time."""
     writer: SnapshotWriter | None = None
+    lacked_space = False
     try:
         writer = storage.begin_snapshot()
         yield
@@ -97,11 +100,12 @@ def write_snapshot(save: Save, storage: LogStorage) -> Generator[None, None, Sna
             return SnapshotSaved(save, writer)
     except StorageError as error:
         reason = short_reason(error)
+        lacked_space = isinstance(error.__cause__, OSError) and error.__cause__.errno in (errno.ENOSPC, errno.EDQUOT)
     else:
         reason = "it is not needed any more"
     if writer is not None:
         writer.discard()
-    return SnapshotFailed(save, reason)
+    return SnapshotFailed(save, reason, lacked_space)
 
 
 def short_reason(error: StorageError) -> str:

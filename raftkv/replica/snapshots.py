@@ -68,6 +68,9 @@ _APPLY_TO_SAVE: Final = 4
 save, so that the saves of a large state add at most a quarter to the work."""
 _SPACE_CHECK_BYTES: Final = 1 << 20
 """The rounds check for a lack of space whenever the log has grown by this much."""
+_FIRST_SPACE_RETRY: Final = 0.1
+"""Seconds until a save is repeated that has run out of space although it should fit. Writes are throttled meanwhile.
+The time is doubled after each further failure, since the free space does not show every limit, such as a quota."""
 _APPLY_TIMEOUT: Final = 5.0
 """Seconds for which a member waits until the entries of a damaged segment are applied. While clients write, the newest
 entries are always still unapplied."""
@@ -132,6 +135,7 @@ class Snapshots:
         """When the next save may begin, unless a request waits for one."""
         self._held_until = 0.0
         self._retry_after = policy.retry_after
+        self._space_retry_after = _FIRST_SPACE_RETRY
         self._revision = 0
         """The state machine's revision at the last merge."""
         self._merged_at = 0.0
@@ -153,7 +157,7 @@ class Snapshots:
         log."""
         self._largest_history = max(machine.history.size, storage.snapshot_bytes - machine.state_bytes)
         """Like `_largest_size`, for the history alone."""
-        self._lacked_space = False
+        self._did_not_fit = False
         """Whether the last save has failed, and was not expected to fit on the disk."""
 
     @property
@@ -185,9 +189,11 @@ class Snapshots:
     def needs_housekeeping(self) -> bool:
         """Whether a merge or a save may be due even though no entry is being applied. A single node without writes runs
         no rounds, but its free disk space can still change. Safe from any thread."""
-        if self.headroom.is_frozen:
+        headroom = self.headroom
+        if headroom.is_frozen:
             return False
-        return not self._machine.can_freeze or self._is_due_for_space() or self._may_retry
+        may_retry = headroom.awaits_save and headroom.fits_snapshot
+        return not self._machine.can_freeze or self._is_due_for_space() or may_retry
 
     @property
     def is_making_space(self) -> bool:
@@ -196,11 +202,6 @@ class Snapshots:
         if self._save is not None:
             return not headroom.fits_incoming(beside=headroom.snapshot_size)
         return not headroom.fits_incoming(beside=0) and self._is_due_for_space()
-
-    @property
-    def _may_retry(self) -> bool:
-        """Whether a save that has failed for lack of space would fit now."""
-        return self._lacked_space and self.headroom.fits_snapshot
 
     def keep_house(self, now: float) -> None:
         """Merge some keys, or begin a save if one is due."""
@@ -236,8 +237,8 @@ class Snapshots:
         applied. Returns whether a save has begun."""
         self._is_idle = False
         is_held = now < self._held_until
-        if self._may_retry:
-            self._lacked_space = False
+        if self._did_not_fit and self.headroom.fits_snapshot:
+            self._did_not_fit = False
             self._not_before = min(self._not_before, now)
         if not self._machine.can_freeze:  # a save is in progress, or its merge has not ended
             written = self._machine.revision - self._revision
@@ -251,15 +252,17 @@ class Snapshots:
         elif self.requests or (now >= self._not_before and self._is_due(_MOST_HELD_BACK if is_held else 1)):
             if not self.requests and self.headroom.lacks_snapshot_space:
                 # Do not even try: until it failed, the attempt would take the space that the log needs.
+                self._did_not_fit = True
+                self.headroom.awaits_save = True
                 self._note_failure(f"No space left on device for about {self.headroom.snapshot_size} bytes", now)
-                self._lacked_space = True
                 return False
             state = self._machine.freeze()
             configuration = self._raft.log.configurations.at(self._machine.applied_index)
             self._save = Save(state, meta_of(state, encode_configuration(configuration)))
             self._growth_in_save = self._growth
             self._apply_s_in_save = self._machine.activity.apply_cpu_s
-            self._lacked_space = False
+            self._did_not_fit = False
+            self.headroom.awaits_save = False
             self._save.expected_bytes += self.headroom.long_key_bytes
             self._note_freeze(self._save.progress)
             self._hurry_for_requests()
@@ -394,7 +397,8 @@ class Snapshots:
         apply_s = self._machine.activity.apply_cpu_s - self._saved_apply_s
         is_slow_to_replay = apply_s > fraction * self._apply_limit_s and headroom.fits_snapshot
         has_grown = self._growth >= growth or entries >= fraction * policy.log_entries
-        return entries > 0 and (has_grown or is_slow_to_replay) and not self._waits_for_transfer()
+        is_needed = has_grown or is_slow_to_replay or headroom.awaits_save
+        return entries > 0 and is_needed and not self._waits_for_transfer()
 
     def _frees_little(self) -> bool:
         """Whether a save that is due only for lack of space would free next to nothing, and a later one still fits."""
@@ -462,6 +466,7 @@ class Snapshots:
         self._saved_apply_s = self._apply_s_in_save
         self._apply_limit_s = max(self._policy.apply_cpu_s, _APPLY_TO_SAVE * result.save.cpu_s)
         self._retry_after = self._policy.retry_after
+        self._space_retry_after = _FIRST_SPACE_RETRY
         self._saver.clean()
         saved = f"its state after entry {meta.last.index}, in {self._storage.snapshot_bytes} bytes"
         self._note(f"has saved {saved}; its log begins with entry {self._storage.first_index()}")
@@ -483,18 +488,24 @@ class Snapshots:
         if result.save is not self._save:
             return
         self._end_save()
-        self._lacked_space = result.save.expected_bytes + LEAST_HEADROOM > self.headroom.free_disk
+        self._did_not_fit = result.save.expected_bytes + LEAST_HEADROOM > self.headroom.free_disk
+        self.headroom.awaits_save = self._did_not_fit or result.lacked_space
         self._note_failure(result.reason, now)
         self.refuse_requests(f"the state could not be saved: {result.reason}")
 
     def _note_failure(self, reason: str, now: float) -> None:
         self.failed_count += 1
         self._check_space_at = 0
-        self._not_before = now + self._retry_after
-        # If the save was only for `requests`, it is not tried again.
-        retry = f"; tries again in {self._retry_after:g} s" if self._is_due() else ""
-        self._note(f"could not save its state ({reason}){retry}")
-        self._retry_after = min(2 * self._retry_after, self._policy.longest_retry)
+        wait = self._retry_after
+        self._retry_after = min(2 * wait, self._policy.longest_retry)
+        if self.headroom.awaits_save and not self._did_not_fit:
+            wait = min(wait, self._space_retry_after)
+            self._space_retry_after = 2 * wait
+        self._not_before = now + wait
+        # If the save was only for `requests`, it is not tried again, unless it has lacked space.
+        retry = f"; tries again in {wait:g} s" if self._is_due() else ""
+        slowdown = ", and slows down writes meanwhile" if retry and self.headroom.awaits_save else ""
+        self._note(f"could not save its state ({reason}){retry}{slowdown}")
 
     def installed(self) -> None:
         """Cancel a save in progress, because a leader's snapshot has replaced the log and the machine's state."""
@@ -504,6 +515,7 @@ class Snapshots:
         self._growth = 0
         self._saved_apply_s = self._machine.activity.apply_cpu_s
         self._is_lent = False
+        self.headroom.awaits_save = False
         self._largest_size = self._machine.total_bytes
         self._largest_history = self._machine.history.size
         self.headroom.thaw()

@@ -111,7 +111,7 @@ SNAPSHOTS = [
     ),
     _mutant(
         "a failed save is retried at once",
-        (_SNAPSHOTS, "Snapshots._note_failure", "self._not_before = now + self._retry_after", "pass"),
+        (_SNAPSHOTS, "Snapshots._note_failure", "self._not_before = now + wait", "pass"),
         _MEMBER,
     ),
     _mutant(

@@ -1,5 +1,6 @@
 """How a replica saves, and how its writes are delayed, when memory or disk space is short."""
 
+import errno
 from dataclasses import replace
 
 import pytest
@@ -49,6 +50,50 @@ def test_a_save_that_lacked_space_is_repeated_as_soon_as_it_fits():
     assert snapshots.needs_housekeeping
     lone.run_round(Housekeeping())
     assert len(lone.saver.saves) == 2
+
+
+def run_out_of_space(lone, monkeypatch):
+    """Let the last save fail, although the measurements say that it fits."""
+
+    def begin_snapshot():
+        raise StorageError("snapshot: No space left on device") from OSError(errno.ENOSPC, "")
+
+    with monkeypatch.context() as full:
+        full.setattr(lone.storage, "begin_snapshot", begin_snapshot)
+        lone.run_round(lone.saver.write())
+
+
+def test_a_save_that_should_have_fitted_is_repeated_soon_and_then_less_often(monkeypatch):
+    lone, snapshots = filled(10)
+    snapshots.headroom.measured_disk(45 * MIB)
+    lone.run_round(Housekeeping())
+    for failures, wait in enumerate([0.1, 0.2, 0.4], 1):
+        run_out_of_space(lone, monkeypatch)
+        assert lone.notes[-1].endswith(f"tries again in {wait} s, and slows down writes meanwhile")
+        assert snapshots.needs_housekeeping
+        lone.run_round(Housekeeping())
+        assert len(lone.saver.saves) == failures
+        lone.now += wait
+        lone.run_round(Housekeeping())
+        assert len(lone.saver.saves) == failures + 1
+
+
+def test_writes_are_slowed_down_from_a_lack_of_space_until_a_save_succeeds(monkeypatch):
+    lone, _ = filled(10)
+    intake = lone.replica.intake
+    lone.run_round(SnapshotRequest(lone.machine.applied_index, lambda snapshot: None))
+    run_out_of_space(lone, monkeypatch)
+    writes = [write(), write(), write()]
+    read = Query(len, Response())
+    assert intake.admit([*writes, read], lone.now) == [read]
+    assert intake.admit([], lone.now + 0.01) == writes[:1]
+    assert intake.admit([], lone.now + 0.02) == []
+
+    lone.now += 0.1
+    lone.run_round(Housekeeping())
+    lone.run_round(lone.saver.write())
+    assert intake.admit([], lone.now) == writes[1:]
+    assert intake.admit(writes, lone.now) == writes
 
 
 def test_a_state_that_has_shrunk_is_saved_once():

@@ -44,8 +44,12 @@ class SmallMachine:
     def is_frozen(self) -> bool:
         return self._headroom.is_frozen
 
+    @property
+    def awaits_save(self) -> bool:
+        return self._headroom.awaits_save
+
     def allowance(self) -> float:
-        return self._rng.choice([-1, -1, 100]) if self.is_frozen else math.inf
+        return self._rng.choice([-1, -1, 100]) if self.is_frozen or self.awaits_save else math.inf
 
     def admit(self, size: int) -> None:
         self._headroom.admit(size)
