@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Final
 
 from raftkv.protocol.shortages import DIRECTORY_DELETED, DIRECTORY_DELETED_ADVICE
-from raftkv.replica.inputs import Input, Wake
+from raftkv.replica.inputs import DirectoryLost, Input, Wake
 from raftkv.rpc import timed_waits
 from raftkv.storage.interface import DirectoryMoved, LogStorage
 
@@ -48,6 +48,7 @@ class DirectoryMonitor:
             while not self._stopped.wait(_INTERVAL_S):
                 if self._storage.is_deleted():
                     # The node keeps running, since its memory may be the last copy of the data.
+                    self._delegate(DirectoryLost())
                     log.critical("%s; %s", DIRECTORY_DELETED, DIRECTORY_DELETED_ADVICE)
                     return
                 self._check()

@@ -13,7 +13,7 @@ from google.protobuf.message import DecodeError
 
 from raftkv.compiling import IS_COMPILED
 from raftkv.protocol import protobuf
-from raftkv.raft.messages import AppendEntries, Stall
+from raftkv.raft.messages import AppendEntries, Durability, Stall
 from raftkv.raft.types import Entry, EntryKind, LogPosition
 from raftkv.wire import raft_pb2 as wire
 
@@ -33,6 +33,8 @@ _LARGE_BYTES: Final = 1 << 15
 _TEXT: Final = EntryKind.TEXT  # a constant, because reading a member of an Enum calls a function
 _NO_STALL: Final = Stall.NONE
 _STALLS: Final = {stall.value: stall for stall in Stall}
+_FULL: Final = Durability.FULL
+_DURABILITIES: Final = {durability.value: durability for durability in Durability}
 _KINDS: Final = {operation: kind for kind, operation in OPERATIONS.items()}
 _ENCODED_KINDS: Final = {operation.encode(): kind for operation, kind in _KINDS.items()}
 _ENCODED_OPERATIONS: Final = {kind: operation for operation, kind in _ENCODED_KINDS.items()}
@@ -59,7 +61,7 @@ def encode_request(request: AppendEntries, identity: bytes) -> bytes:
             entries.append((entry.term, entry.payload, b"", entry.time_ms))
         else:
             entries.append((entry.term, _ENCODED_OPERATIONS[entry.kind], entry.payload, entry.time_ms))
-    if (IS_COMPILED or (entries and len(entries[0][2]) >= _LARGE_BYTES)) and not request.stall:
+    if (IS_COMPILED or (entries and len(entries[0][2]) >= _LARGE_BYTES)) and not (request.stall or request.durability):
         prev = request.prev
         commit = request.leader_commit
         lease_ms = request.lease_duration_ms
@@ -77,6 +79,7 @@ def encode_request(request: AppendEntries, identity: bytes) -> bytes:
         round=request.round,
         rank=request.rank,
         stall=request.stall,
+        durability=request.durability,
     )
     for term, operation, payload, time_ms in entries:
         message.entries.add(term=term, operation=operation.decode(), payload=payload, time_ms=time_ms)
@@ -145,6 +148,7 @@ def append_request_from_wire(
         round=request.round,
         rank=request.rank,
         stall=_STALLS.get(request.stall, _NO_STALL),
+        durability=_DURABILITIES.get(request.durability, _FULL),
         call=call,
         incarnation=incarnation,
         joined=joined,

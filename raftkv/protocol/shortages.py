@@ -20,10 +20,13 @@ NEARLY_FULL: Final = 0.8
 TOLERANCE: Final = 16
 """A limit is kept if it would change by at most 1/TOLERANCE of its value, so that few log entries are needed."""
 RESTART_FIX: Final = "do a rolling restart, which returns the memory that deleted keys have left unusable"
-DIRECTORY_DELETED: Final = "has lost its data directory, which was deleted, so its writes are no longer durable"
+DIRECTORY_DELETED: Final = (
+    "has lost its data directory, which was deleted or moved to another disk, so its writes are no longer durable"
+)
+EXPORT_ADVICE: Final = "save the keys with `raftkv EXPORT > FILE` before you restart any node"
 DIRECTORY_DELETED_ADVICE: Final = (
-    "if a majority of the members still have their directories, restart this node, and the leader repairs it; "
-    "otherwise restart no node, stop all programs that write, and save the keys at once with `raftkv EXPORT > FILE`"
+    "if a majority of the members still have their directories, restart this node with an empty one, and the leader "
+    f"repairs it; otherwise {EXPORT_ADVICE}, also if you have moved the directory, which lacks the latest writes"
 )
 _NAMES: Final = {"memory": "memory", "disk": "disk space"}
 

@@ -13,6 +13,7 @@ from contextlib import suppress
 from typing import Final
 
 from raftkv.raft.configuration import Bind, Change, ChangeRefused, Promote, Remove, changed, encode_configuration
+from raftkv.raft.durability import with_directories
 from raftkv.raft.member import Leader, Member
 from raftkv.raft.replication import begin_round, use_configuration
 from raftkv.raft.tracker.quorum import is_quorum
@@ -58,13 +59,14 @@ def change_configuration(member: Member, leader: Leader, change: Change) -> LogP
 
 def _reachable(member: Member, leader: Leader) -> list[int]:
     """The leader, and the members that have responded lately and since their last failed call. Unlike CheckQuorum, this
-    gives a member no credit at the start of a term."""
+    gives a member no credit at the start of a term. Members without their directories are left out."""
     since = member.now - member.election_timeout
-    return [member.id] + [
+    responding = [
         peer
         for peer, progress in leader.progress.items()
         if leader.rounds.has_responded_since(peer, max(since, progress.failed_at)) and not progress.is_replaced
     ]
+    return with_directories(member, leader, [member.id, *responding])
 
 
 def _require_replacement(member: Member, leader: Leader, removed: int) -> None:

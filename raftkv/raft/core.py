@@ -8,8 +8,8 @@ returns, until that is None, and reports with `carried_out` how long that took. 
 driver may read a member's state, but changes it only through the methods of `Raft`.
 
 The rest of the algorithm consists of functions on a `Member`: elections.py, replication.py, reads.py, transfer.py,
-priority.py, stalls.py, reachability.py, configuration_change.py, incarnations.py, founders.py and catch_up.py. Numbers
-in comments are sections of the Raft paper, unless they say "dissertation".
+priority.py, stalls.py, reachability.py, durability.py, configuration_change.py, incarnations.py, founders.py and
+catch_up.py. Numbers in comments are sections of the Raft paper, unless they say "dissertation".
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from typing import Any, Final
 from raftkv.raft import (
     catch_up,
     configuration_change,
+    durability,
     elections,
     incarnations,
     priority,
@@ -233,6 +234,13 @@ class Raft(Member):
         self._begin_input(now)
         self.own_delays.add_pause(Delay(seconds, self.now, self.log.last_index))
 
+    def lost_directory(self, now: float) -> None:
+        """Call this when the member's data directory has been deleted (durability.py)."""
+        self._begin_input(now)
+        self.has_lost_directory = True
+        if isinstance(self.role, Leader):
+            durability.review_durability(self, self.role)
+
     def measured_round_trip(self, peer: int, seconds: float) -> None:
         """Call this with the round-trip time to the peer. The timeouts that depend on this peer allow for it."""
         self.round_trips[peer] = seconds
@@ -289,6 +297,7 @@ class Raft(Member):
             and message.match_index == last_index == self.log.committed_index
             and not leader.catching_up
             and not leader.has_unsettled_votes
+            and not (leader.durability or message.has_lost_directory)
             and not leader.reads
             and leader.transfer is None
             and leader.rounds.has_acknowledged(message.sender, message.round)
@@ -606,6 +615,8 @@ class Raft(Member):
                 self.back_off()
             self.become_follower(self.current_term, reason)
             return
+        if leader.durability:
+            durability.review_durability(self, leader)
         if leader.transfer is not None and self.now >= leader.transfer.deadline:
             transfer.time_out(self, leader, leader.transfer)
         if self.now >= leader.quorum_first.check_at:

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from raftkv.raft.log import Log, LogStore
-from raftkv.raft.messages import Message, Stall
+from raftkv.raft.messages import Durability, Message, Stall
 from raftkv.raft.tracker.backlog import Backlog
 from raftkv.raft.tracker.disk_speed import DiskSpeed
 from raftkv.raft.tracker.lease import LeaderLease, Promises, Rounds
@@ -48,6 +48,9 @@ class Follower:
     """What the leader has last reported."""
     stall_round: int = 0
     """The round in which that report changed. Entries that were held up arrive later, with an outdated one."""
+    durability: Durability = Durability.FULL
+    durability_round: int = 0
+    """Like `stall` and `stall_round`."""
     new_connections: NewConnections = field(default_factory=NewConnections)
 
 
@@ -187,6 +190,7 @@ class Leader:
     handovers: int = 0
     """How many transfers it has begun for that reason."""
     next_handover_at: float = -math.inf
+    durability: Durability = Durability.FULL
 
     def log_time(self, now: float) -> int:
         """The log time for an entry that is appended now, in milliseconds. It stands still until `serve_from`,
@@ -304,6 +308,10 @@ class Member:
         election."""
         self.abstains = False
         """Whether this member neither votes nor stands for election yet, because its cluster may have been replaced."""
+        self.has_lost_directory = False
+        """Whether this member's data directory was deleted, so that nothing is durable any more (durability.py)."""
+        self.unstored_index = 0
+        """The last entry that this member has committed while no quorum could store it; 0: none."""
         self.removed_by = 0
         """A committed entry at which, according to a peer, this member was removed; 0: none."""
         self.caught_up_at = NOT_CAUGHT_UP

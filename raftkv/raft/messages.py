@@ -21,6 +21,16 @@ class Stall(IntEnum):
     """The voters cannot open new connections to it. Followers up to 1.9.0 ignore this value."""
 
 
+class Durability(IntEnum):
+    """What a leader knows of deleted data directories (durability.py)."""
+
+    FULL = 0
+    REDUCED = 1
+    """A member has lost its directory, but the voters that respond and have theirs are a quorum."""
+    LOST = 2
+    """They are no quorum, so writes are refused."""
+
+
 @dataclass(frozen=True, slots=True)
 class Envelope:
     """The base of all messages. The driver, which does the algorithm's I/O (see core.py), sets `call`, `incarnation`
@@ -67,6 +77,8 @@ class AppendEntries(Envelope):
     it is 0, the ids decide."""
     stall: Stall = Stall.NONE
     """The stall that affects the recipient."""
+    durability: Durability = Durability.FULL
+    """A leader of 1.10.0 always reports FULL."""
 
     def accepted(
         self,
@@ -138,6 +150,9 @@ class AppendEntriesReply(Envelope):
     Followers up to 1.9.0 never report this."""
     reached: tuple[int, ...] = ()
     """With `cannot_connect`: the other voters to which its new connections succeed, and whose own reach it."""
+    has_lost_directory: bool = False
+    """On success: whether the follower's data directory was deleted, so that `match_index` promises nothing
+    (durability.py). Followers of 1.10.0 never report this."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from raftkv.raft.durability import can_store
 from raftkv.raft.member import Leader, Member
 from raftkv.raft.transfer import begin_transfer
 
@@ -65,7 +66,7 @@ def _transfer_to_preferred(member: Member, leader: Leader) -> None:
     comes and goes, and must not restart the wait each time.
     """
     up_to_date = [voter for voter in leader.healthy_since if not leader.progress[voter].backlog]
-    if not up_to_date:
+    if not up_to_date or not can_store(member, leader):
         return
     voter = min(up_to_date, key=lambda voter: member.priority_attempts.get(voter, 0))
     attempts = member.priority_attempts.get(voter, 0)

@@ -7,12 +7,13 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from raftkv.raft import catch_up, stalls
+from raftkv.raft import catch_up, durability, stalls
 from raftkv.raft.log import Diverged, InvariantBroken
 from raftkv.raft.member import Follower, Leader, Member, PreCandidate
 from raftkv.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
+    Durability,
     InstallSnapshot,
     InstallSnapshotReply,
     Stall,
@@ -32,6 +33,8 @@ _LASTING_TIMEOUTS: Final = 120
 priority.py."""
 _NO_STALL: Final = Stall.NONE  # a constant, because reading a member of an Enum calls a function
 _UNREACHABLE: Final = Stall.UNREACHABLE
+_REDUCED: Final = Durability.REDUCED
+_LOST: Final = Durability.LOST
 
 # ---- the follower ----------------------------------------------------------------------------------------------------
 
@@ -42,6 +45,8 @@ def handle_append_entries(member: Member, request: AppendEntries) -> None:
     member.rank = request.rank
     if request.stall is not follower.stall and request.round > follower.stall_round:
         stalls.learn_of_stall(member, follower, request)
+    if request.durability is not follower.durability:
+        durability.learn_of_durability(member, follower, request)
     if not member.log.holds(request.prev):
         if request.prev.index <= member.log.committed_index:
             raise Diverged(member.log.committed_index)
@@ -68,6 +73,8 @@ def handle_append_entries(member: Member, request: AppendEntries) -> None:
     reply = request.accepted(term, verified, delay_ms, priority, has_resigned, backlog_ms, sync_us, earlier_stalls)
     if follower.new_connections.have_failed:
         reply = replace(reply, cannot_connect=True, reached=follower.new_connections.reached)
+    if member.has_lost_directory:
+        reply = durability.reply_without_directory(member, request, reply)
     member.send(reply)
 
 
@@ -149,7 +156,7 @@ def begin_round(member: Member, leader: Leader, may_send_entries: bool = True) -
     (tracker/lease.py)."""
     leader.rounds.begin(member.now)
     leader.heartbeat_due = member.now + member.config.heartbeat_interval
-    if member.now >= leader.quorum_first.choose_at and leader.transfer is None:
+    if member.now >= leader.quorum_first.choose_at and leader.transfer is None and not leader.durability:
         voters = member.configuration.voters
         last_index = member.log.last_index
         leader.quorum_first.choose(member.id, voters, leader.progress, last_index, member.now)
@@ -274,6 +281,7 @@ def _send_append(
             is_notice,
             leader.ranks.get(peer, 0),
             stall,
+            leader.durability,
         )
     )
 
@@ -305,6 +313,8 @@ def handle_append_reply(member: Member, reply: AppendEntriesReply) -> bool:
         backlog = reply.backlog_ms / 1000
         progress.backlog = backlog if backlog > member.config.election_timeout else 0.0
         leader.priorities[reply.sender] = reply.priority
+        if reply.has_lost_directory != progress.has_lost_directory:
+            durability.record_report(member, leader, reply)
         _record_match(member, leader, reply.sender, reply.match_index)
     elif progress.has_lost_entries(reply.rejected_index, reply.round):
         _reset_progress(member, leader, reply.sender)
@@ -426,12 +436,16 @@ def commit_by_quorum(member: Member, leader: Leader) -> None:
         return
     matches = {peer: progress.match_index for peer, progress in leader.progress.items() if progress.is_trusted}
     matches[member.id] = log.durable_index
+    if leader.durability is _REDUCED:
+        matches = {id: matches[id] for id in durability.with_directories(member, leader, matches)}
     index = reached_by_quorum(log.configurations.latest.voters, matches)
     # The dissertation does not require the leader's own copy (10.2.1). But recovery, backups and the detection of
     # damage rely on a member having every entry that it has committed.
-    index = min(index, matches[member.id])
+    index = min(index, log.durable_index)
     if index > log.committed_index and log.term(index) == member.hard_state.term:
         begins_to_serve = not member.is_serving
+        if leader.durability is _LOST:
+            member.unstored_index = index
         _commit(member, index)
         for peer in leader.progress:
             _send_commit(member, leader, peer)

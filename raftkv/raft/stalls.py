@@ -130,7 +130,8 @@ def _has_successor(member: Member, leader: Leader) -> bool:
     """Whether a member that responds can be elected by the others that do. It needs a quorum of the configuration in
     its own log, which may lack this leader's latest change, and only members that are not ahead of it vote for it."""
     log = member.log
-    matches = {peer: leader.progress[peer].match_index for peer in _responding(member, leader)}
+    able_to_vote = [peer for peer in _responding(member, leader) if not leader.progress[peer].has_lost_directory]
+    matches = {peer: leader.progress[peer].match_index for peer in able_to_vote}
     for candidate, match in matches.items():
         voters = log.configurations.at(max(match, log.committed_index)).voters
         if candidate in voters and is_quorum(voters, [peer for peer in matches if matches[peer] <= match]):

@@ -20,6 +20,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
+from raftkv.raft.durability import NO_MAJORITY, can_store, with_directories
 from raftkv.raft.elections import start_election
 from raftkv.raft.member import Follower, Leader, Member, Transfer
 from raftkv.raft.messages import TimeoutNow, TimeoutNowReply
@@ -58,6 +59,8 @@ def begin_transfer(
         is_waiting = member.now < leader.serve_from
         why = "still waits for an earlier leader's lease to run out" if is_waiting else "has only just been elected"
         raise TransferRefused(f"the leader {why}")
+    if not can_store(member, leader):
+        raise TransferRefused(f"{NO_MAJORITY}, and an election would stop the members without one")
     targets = choose_targets(member, leader, target)
     target = targets[0]
     if (backlog := leader.progress[target].backlog) and not is_forced:
@@ -100,6 +103,9 @@ def choose_targets(member: Member, leader: Leader, target: int) -> list[int]:
     others = sorted(member.configuration.voters & leader.progress.keys())
     if target and target not in others:
         raise TransferRefused(f"node {target} is not a voting member")
+    others = with_directories(member, leader, others)
+    if target and target not in others:
+        raise TransferRefused(f"node {target} has lost its data directory")
     since = member.now - member.election_timeout
     responding = [voter for voter in others if leader.rounds.has_responded_since(voter, since)]
     if target and target not in responding:
@@ -266,12 +272,13 @@ def transfer_if_disk_lags(member: Member, leader: Leader) -> None:
 
 
 def voters_with_entry(member: Member, leader: Leader, index: int) -> dict[int, Progress]:
-    """The progress of the other voters that respond, and have the entry at `index`."""
+    """The progress of the other voters that respond, and have stored the entry at `index`."""
     return {
         peer: progress
         for peer, progress in leader.progress.items()
         if peer in member.configuration.voters
         and progress.match_index >= index
+        and not progress.has_lost_directory
         and leader.rounds.has_responded_since(peer, max(progress.failed_at, member.now - member.election_timeout))
     }
 
@@ -281,7 +288,7 @@ def voters_with_entry(member: Member, leader: Leader, index: int) -> dict[int, P
 
 def handle_timeout_now(member: Member, request: TimeoutNow) -> None:
     follows = isinstance(member.role, Follower) and member.role.leader_id == request.sender
-    accepted = follows and member.id in member.configuration.voters and member.belongs_to(member.configuration)
+    accepted = follows and member.has_vote and not member.has_lost_directory
     if accepted:
         member.note(f"is to take over from node {request.sender}, the leader of term {request.term}")
         start_election(member, released=Leadership(request.sender, request.term), by_operator=request.by_operator)

@@ -17,17 +17,18 @@ from typing import Any, Final
 from raftkv.compiling import mypyc_attr
 from raftkv.protocol.operations import Operation
 from raftkv.protocol.versions import GROUPS_VERSION
-from raftkv.raft import catch_up, core, incarnations, stalls
+from raftkv.raft import catch_up, core, durability, incarnations, stalls
 from raftkv.raft.configuration import ChangeRefused
 from raftkv.raft.log import Diverged, InvariantBroken
 from raftkv.raft.member import ROLE_NAMES, Leader
-from raftkv.raft.messages import AppendEntries, AppendEntriesReply, Message, Stall
+from raftkv.raft.messages import AppendEntries, AppendEntriesReply, Durability, Message, Stall
 from raftkv.raft.transfer import TargetBehind, TransferRefused, require_log
-from raftkv.raft.types import NO_MEMBERS, NOT_CAUGHT_UP, Config, Configuration, Entry, SnapshotMeta
+from raftkv.raft.types import NO_MEMBERS, NOT_CAUGHT_UP, Config, Configuration, Entry, EntryKind, SnapshotMeta
 from raftkv.replica.groups import grouped
 from raftkv.replica.inputs import (
     Applied,
     ConfigurationChange,
+    DirectoryLost,
     FollowerWaits,
     Housekeeping,
     Input,
@@ -60,6 +61,8 @@ from raftkv.state.snapshot_format import Contents
 from raftkv.state.store import Found
 from raftkv.state.term_starts import has_another_term_at, show_two_leaders
 from raftkv.storage.interface import LogStorage, MustRestart
+
+_LOST: Final = Durability.LOST  # a constant, because reading a member of an Enum calls a function
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,6 +102,7 @@ class ReplicaStatus:
     """Whether the cluster has advanced during that stall."""
     replication_stall: Stall = Stall.NONE
     """Whether the leader's entries do not arrive at this member or at a quorum, although its heartbeats do."""
+    has_lost_directory: bool = False
 
     def membership_of(self, member: int) -> str:
         """A member's part in the latest configuration of this log: voter, learner or none."""
@@ -218,6 +222,7 @@ class Replica:
             log_time_ms=role.log_time(raft.now) if isinstance(role, Leader) else 0,
             has_caught_up=self.machine.applied_index >= raft.caught_up_at,
             replication_stall=stalls.known_stall(raft),
+            has_lost_directory=raft.has_lost_directory,
         )
 
     # ---- inputs ------------------------------------------------------------------------------------------------------
@@ -311,6 +316,10 @@ class Replica:
             write.caller.respond(NotLeader(self.raft.leader_id))
             return
         if self.intake.blocks(write):
+            return
+        role = self.raft.role
+        if isinstance(role, Leader) and role.durability is _LOST and write.proposal.kind is not EntryKind.SETTINGS:
+            write.caller.respond(Refused(durability.NO_MAJORITY, try_again=True))
             return
         self._timekeeper.keep_time(now)
         position = self.raft.propose(write.proposal, now)
@@ -465,10 +474,12 @@ class Replica:
         term, caller = self._writers.pop(entry.index, (0, None))
         if caller is None:
             return
-        if term == entry.term:
-            caller.respond(Applied(results))
-        else:
+        if term != entry.term:
             caller.respond(Unknown(f"another leader's entry has taken the write's place at index {entry.index}"))
+        elif entry.index <= self.raft.unstored_index and entry.kind is not EntryKind.SETTINGS:
+            caller.respond(Unknown(durability.NO_MAJORITY))
+        else:
+            caller.respond(Applied(results))
 
     def _respond_to_transfer(self, request: TransferRequest) -> None:
         """Respond to the request once the transfer has ended and a leader is known."""
@@ -487,6 +498,11 @@ class Replica:
     def leads(self, term: int) -> bool:
         """Whether this member is the leader of that term. Safe from any thread."""
         return self.raft.current_term == term and self.raft.leader_id == self.raft.id
+
+    def refuses_writes(self) -> bool:
+        """Whether no majority can store a write (raft/durability.py). Only the members' own settings and clock entries
+        are proposed then. Safe from any thread."""
+        return durability.refuses_writes(self.raft)
 
     def abandon(self, reason: str) -> None:
         """Respond to all callers that still wait. Call this once the member has stopped."""
@@ -569,6 +585,7 @@ _PROCESSED_BY: Final[dict[type[Input], Callable[[Replica, Any, float], None]]] =
     FollowerWaits: Replica._process_follower_waits,
     SeemsStopped: lambda replica, item, now: replica.raft.seems_stopped(item.peer, now),
     Paused: lambda replica, item, now: replica.raft.was_paused(item.seconds, now),
+    DirectoryLost: lambda replica, item, now: replica.raft.lost_directory(now),
     Wake: lambda replica, item, now: None,
     Housekeeping: Replica._process_housekeeping,
     SnapshotReceived: Replica._process_snapshot,

@@ -22,7 +22,7 @@ from raftkv.protocol.operations import Operation, encode_operations
 from raftkv.protocol.protobuf import field_head
 from raftkv.protocol.revisions import to_etcd
 from raftkv.raft.types import Proposal
-from raftkv.replica.inputs import Applied, LocalQuery, NotLeader, Outcome, Query, Served, Write
+from raftkv.replica.inputs import Applied, LocalQuery, NotLeader, Outcome, Query, Refused, Served, Write
 from raftkv.rpc.errors import RpcError
 from raftkv.server import failures
 from raftkv.server.access.callers import Caller
@@ -267,7 +267,14 @@ class Backend:
                 log.exception("a call has failed for a reason that is a bug")
 
     def forward(self, operation: Operation, number: int, auth_revision: int) -> None:
-        self._link.write(operation, lambda outcome: self.finish(number, outcome), auth_revision, number)
+        if self.host.refuses_writes():
+            self.finish(number, failures.NOT_STORABLE)
+        else:
+            self._link.write(operation, partial(self._finish_forwarded, number), auth_revision, number)
+
+    def _finish_forwarded(self, number: int, outcome: object) -> None:
+        # If the leader has begun to refuse writes, it may have committed this one although no majority has stored it.
+        self.finish(number, failures.TIMED_OUT if self.host.refuses_writes() else outcome)
 
     def read_later(
         self, read: Callable[[StateMachine], Any], number: int, keys: Sequence[bytes], is_repeated: bool = False
@@ -363,8 +370,9 @@ class _Writers:
                     backend.forward(operation, number, auth_revision)
             backend.flush_soon()
         else:
+            failure = failures.NOT_STORABLE if isinstance(outcome, Refused) else failures.TIMED_OUT_LEADER_LOST
             for _, number, _ in self._writes:
-                backend.finish(number, failures.TIMED_OUT_LEADER_LOST)
+                backend.finish(number, failure)
 
 
 class _Proposer:

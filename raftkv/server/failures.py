@@ -6,6 +6,8 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.protocol.founding import AWAITS_INIT, AWAITS_USERS
+from raftkv.protocol.shortages import EXPORT_ADVICE
+from raftkv.raft.durability import NO_MAJORITY
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError, no_effect
 
@@ -42,6 +44,12 @@ NOT_CAUGHT_UP: Final = RpcError(
     StatusCode.UNAVAILABLE, "this member has not caught up with a leader yet: ask another member"
 )
 DISK_HANGS: Final = RpcError(StatusCode.UNAVAILABLE, "the disk of this member hangs: ask another member")
+NOT_STORABLE: Final = RpcError(
+    StatusCode.RESOURCE_EXHAUSTED,
+    f"{NO_MAJORITY}: start the members that are down, or else {EXPORT_ADVICE}",
+    had_no_effect=True,
+)
+"""Refuses a write. UNAVAILABLE would tell the client that the outcome is unknown."""
 NOT_FOUNDED: Final = RpcError(StatusCode.UNAVAILABLE, f"this member {AWAITS_INIT}")
 ONLY_ADMINISTRATOR: Final = RpcError(StatusCode.UNAVAILABLE, f"this member {AWAITS_USERS}", had_no_effect=True)
 """Refuses ordinary clients while a cluster with FOUNDING = init has authentication off. The status is not

@@ -114,6 +114,9 @@ class Host(Protocol):
     def lacks_space_for(self, operation: Operation) -> bool:
         """Whether this node leads, and the operation would fail now with NO_SPACE. Does not need the replica's lock."""
 
+    def refuses_writes(self) -> bool:
+        """Whether the leader refuses writes, because no majority can store them (raft/durability.py)."""
+
     @property
     def awaits_init(self) -> bool:
         """Whether this node waits for `raftkv init`: it has FOUNDING = init, no data, and knows of no cluster."""

@@ -279,10 +279,16 @@ class Storage:
                 self._append(entries, min(commit_index, entries[-1].index))
 
     def _append(self, entries: Sequence[Entry], commit_index: int) -> None:
-        if self._log.needs_segment(entries, self._segment_bytes):
+        if self._log.needs_segment(entries, self._segment_bytes) and not self._must_keep_segment():
             self._start_segment(entries)
         self._cache.append(entries)
         self._log.append(entries, commit_index)
+
+    def _must_keep_segment(self) -> bool:
+        """Whether to go on in the last segment, since no file can be made in a deleted directory. The attempt would
+        stop the member, whose memory may be the last copy of the data. Once writes are refused, the log hardly grows.
+        If it does, the other members store it."""
+        return not self._log.needs_segment((), 2 * self._segment_bytes) and self._lock.is_deleted()
 
     def mark_committed(self, index: int) -> None:
         if index > self._log.commit_index:

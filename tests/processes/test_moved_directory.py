@@ -6,18 +6,22 @@ import os
 import shutil
 import subprocess
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection
 from types import SimpleNamespace
 
+import grpc
 import pytest
 
-from raftkv import RaftNode
+from raftkv import Client, NotApplied, RaftNode
 from raftkv.doctor.diagnosis import diagnose
 from raftkv.node import opening
 from raftkv.storage import Storage
+from tests.support.etcd_calls import Calls
 from tests.support.long_tests import slow_test, slow_variants
 from tests.support.platforms import needs_posix
 from tests.support.processes import free_addresses, run, unexpected_in, wait_until
+from tests.support.settings import FAIRLY_STEADY, STEADY
 
 pytestmark = needs_posix
 
@@ -203,7 +207,6 @@ def test_deleted_directory_is_reported_and_its_keys_can_be_exported(make_cluster
         (directory := tmp_path / "volume").mkdir()
         mount("--bind", directory, cluster[1].data_dir)
     node = start_with(cluster, "k")
-    # The entries that follow a first start need segments of later formats, and a new file would stop the node.
     wait_until(lambda: node.status().state_version, "the cluster has raised its version")
     shutil.rmtree(directory)
     wait_until(lambda: "its writes are no longer durable" in node.log, "the node notices")
@@ -213,6 +216,76 @@ def test_deleted_directory_is_reported_and_its_keys_can_be_exported(make_cluster
     exported = run([sys.executable, "-m", "raftkv", node.address, "EXPORT"], tmp_path, 60)
     assert json.loads(exported.stdout) == {"key": "k", "value": "v"}
     assert not directory.exists()
+
+
+def delete_directories(*nodes):
+    for node in nodes:
+        shutil.rmtree(node.data_dir)
+    wait_until(lambda: all("its writes are no longer durable" in node.log for node in nodes), "the nodes notice")
+
+
+def assert_writes_are_refused(cluster):
+    running = [node for node in cluster.nodes if node.is_running]
+    wait_until(lambda: all("the cluster refuses writes" in node.log for node in running), "all members know")
+    with cluster.client(1) as client, pytest.raises(NotApplied, match="raftkv EXPORT"):
+        client.set("refused", "v")
+    for node in running:
+        with Calls(node.address) as calls, pytest.raises(grpc.RpcError, match="raftkv EXPORT") as refusal:
+            calls.KV.Put(key=b"refused")
+        assert refusal.value.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
+        with Calls(node.address) as calls:
+            assert not calls.KV.Range(key=b"refused").kvs
+        with closing(HTTPConnection(node.address)) as connection:
+            connection.request("GET", "/health")
+            assert b"no majority of the members can store writes" in connection.getresponse().read()
+
+
+@slow_test
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_writes_need_a_majority_with_directories(make_cluster, role):
+    cluster = make_cluster(size=3, settings=FAIRLY_STEADY)
+    start_with(cluster, "first")
+    cluster.wait_caught_up()
+    leader, follower, needed = cluster.leader_first()
+    deleted = leader if role == "leader" else follower
+    delete_directories(deleted)
+    write(cluster, "second")
+    with Calls(follower.address) as calls:
+        calls.KV.Put(key=b"third")
+
+    cluster.kill([needed])
+    assert_writes_are_refused(cluster)
+    cluster.start([needed])
+    write(cluster, "fourth")
+    assert keys_after_restart(cluster) == [b"first", b"fourth", b"second", b"third"]
+
+
+@slow_test
+def test_keys_are_exported_with_a_login_after_all_directories_were_deleted(make_cluster, tmp_path):
+    cluster = make_cluster(size=3, settings={**STEADY, "BCRYPT_COST": 4})
+    start_with(cluster, "k")
+    with cluster.client() as client, Calls(cluster[1].address) as calls:
+        calls.Auth.UserAdd(name="root", password="secret")
+        calls.Auth.UserGrantRole(user="root", role="root")
+        client.set("lasting", "v", ttl=3600)
+        client.set("brief", "v", ttl=3)
+        cluster.wait_caught_up()
+        calls.Auth.AuthEnable()
+    delete_directories(*cluster.nodes)
+    wait_until(lambda: all("the cluster refuses writes" in node.log for node in cluster.nodes), "all members know")
+    with Client(cluster.addresses, user="root", password="secret") as client:
+        wait_until(lambda: client.get("brief") is None, "a key expires")
+
+    def command(*words):
+        program = [sys.executable, "-m", "raftkv", *cluster.addresses, "--timeout", "3", "--user", "root"]
+        return run([*program, *words], tmp_path, 60, env={**os.environ, "RAFTKV_PASSWORD": "secret"})
+
+    backup = command("BACKUP", "file")
+    assert backup.status == 1
+    assert "raftkv EXPORT" in backup.stderr
+    exported = command("EXPORT")
+    assert exported.status == 0, exported.stderr
+    assert [json.loads(line)["key"] for line in exported.stdout.splitlines()] == ["k", "lasting"]
 
 
 @slow_test

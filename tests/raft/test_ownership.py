@@ -39,7 +39,7 @@ def last_name(node: ast.AST) -> str:
 
 READERS = {
     *("allowance_for", "are_awaited", "at", "holds", "log_time", "payload_bytes", "position", "require_log", "term"),
-    *("is_leader_unreachable", "known_stall", "stall_timeout", "to_store", "wiped"),
+    *("is_leader_unreachable", "known_stall", "refuses_writes", "stall_timeout", "to_store", "wiped"),
 }
 """The functions and methods of raftkv/raft that others may call, because they change nothing."""
 INPUTS = {method.name for method in functions_in(CLASSES["Raft"].body) if not method.name.startswith("_")}

@@ -1,16 +1,17 @@
 """Clients and nodes of the last release work with those of this version, whichever leads."""
 
 import os
+import shutil
 import sys
 from pathlib import Path
 
 import grpc
 import pytest
 
-from raftkv import Client
+from raftkv import Client, Error
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.etcd_calls import Calls, Watching
-from tests.support.long_tests import slow_variants
+from tests.support.long_tests import slow_test, slow_variants
 from tests.support.processes import ROOT, Cluster, run, unexpected_in, wait_until
 from tests.support.releases import LAST_RELEASE, RELEASES, program_of
 from tests.support.settings import STEADY
@@ -28,16 +29,20 @@ def release(tmp_path_factory):
     return program_of(LAST_RELEASE, tmp_path_factory.mktemp("released"))
 
 
+def start_mixed(cluster, release):
+    command = cluster[OLD].command()
+    cluster[OLD].command = lambda: [command[0], str(release), *command[2:]]
+    cluster.start([cluster[OLD], cluster[NEW]])  # two new nodes could found a cluster that the old one can't join
+    cluster.leader(60)
+    cluster.start()
+    with cluster.client(60) as client:
+        client.put("k", "")  # waits until the history has begun
+
+
 @pytest.fixture(scope="module")
 def cluster(release, tmp_path_factory):
     with Cluster(tmp_path_factory.mktemp("cluster"), 3, SETTINGS, is_forked=True) as cluster:
-        command = cluster[OLD].command()
-        cluster[OLD].command = lambda: [command[0], str(release), *command[2:]]
-        cluster.start([cluster[OLD], cluster[NEW]])  # two new nodes could found a cluster that the old one can't join
-        cluster.leader(60)
-        cluster.start()
-        with cluster.client(60) as client:
-            client.put("k", "")  # waits until the history has begun
+        start_mixed(cluster, release)
         yield cluster
         assert not any(unexpected_in(node.whole_log) for node in cluster.nodes)
 
@@ -130,3 +135,24 @@ def test_rights_hold_across_versions(cluster, client, release, leader, follower)
         users.remove("root")
         users.remove("ann")
         users.remove_role("writer")
+
+
+@slow_test
+@pytest.mark.parametrize("leader", [OLD, NEW], ids=["old leads", "new leads"])
+def test_no_write_is_acknowledged_once_the_new_members_have_lost_their_directories(release, tmp_path, leader):
+    with Cluster(tmp_path, 3, STEADY, is_forked=True) as cluster:
+        start_mixed(cluster, release)
+        with cluster.client(60) as client:
+            cluster.wait_caught_up(60)
+            assert client.transfer_leadership(leader) == leader
+            cluster.wait_caught_up(60)
+            for node in cluster[3], cluster[NEW]:
+                client.set("k", node.address)
+                shutil.rmtree(node.data_dir)
+                wait_until(lambda node=node: "no longer durable" in node.log, "the node notices")
+        with cluster.client(1) as client, pytest.raises(Error):
+            client.set("k", "lost")
+        with Calls(cluster[OLD].address) as calls:
+            with pytest.raises(grpc.RpcError):
+                calls.KV.Put(key=b"k", value=b"lost", timeout=1)
+            assert calls.KV.Range(key=b"k").kvs[0].value == cluster[NEW].address.encode()

@@ -410,6 +410,14 @@ def test_deleted_directory_is_not_made_again_and_no_check_stops_its_member(make,
     assert not member.directory.exists() or not contents(member.directory)
 
 
+def test_log_of_a_deleted_directory_can_grow_by_another_segment(make):
+    member = make()
+    shutil.rmtree(member.directory)
+    member.fill(3)
+    with pytest.raises(StorageError, match="No such file"):
+        member.fill(4)
+
+
 def test_deleted_directory_is_not_taken_for_a_moved_one_while_no_descriptor_is_free(make, monkeypatch):
     member = make()
     shutil.rmtree(member.directory)

@@ -40,19 +40,25 @@ class Leader:
     def __init__(self):
         self.is_leader = self.etcd_api_enabled = True
         self.term = 1
+        self.lacks_majority = False
         self.writes = []
         self.enqueue = self.writes.append
 
     def is_batching(self):
         return True
 
+    def refuses_writes(self):
+        return self.lacks_majority
+
 
 class Forwarded:
     def __init__(self):
         self.keys = []
+        self.done = []
 
     def write(self, operation, done, auth_revision, call):
         self.keys.append(operation.key)
+        self.done.append(done)
 
     def flush(self): ...
 
@@ -75,6 +81,20 @@ def test_writes_that_arrive_together_share_an_entry():
     assert keys_of(host.writes) == [[b"a", b"b"], [b"c"], [b"d", b"e"], [b"f"]]
     host.writes[0].caller.respond(Applied([Result(Status.DONE, 1), Result(Status.DONE, 2)]))
     assert outcomes == [(b"a", Result(Status.DONE, 1)), (b"b", Result(Status.DONE, 2))]
+
+
+def test_follower_acknowledges_no_write_once_no_majority_can_store_it():
+    host, link, outcomes = Leader(), Forwarded(), []
+    host.is_leader = False
+    backend = Backend(host, link, 10.0)
+    backend.write(put(b"in flight"), 0, outcomes.append)
+    backend.flush()
+    host.lacks_majority = True
+    link.done[0](Result(Status.DONE, 1))
+    backend.write(put(b"later"), 0, outcomes.append)
+    backend.flush()
+    assert link.keys == [b"in flight"]
+    assert outcomes == [failures.TIMED_OUT, failures.NOT_STORABLE]
 
 
 def test_large_write_gets_more_time_and_delays_no_other_timeout(monkeypatch):

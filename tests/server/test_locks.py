@@ -57,6 +57,9 @@ class Member:
     def is_batching(self):
         return False
 
+    def refuses_writes(self):
+        return False
+
     def flush(self): ...
 
     def write(self, operation, done, auth_revision, call):

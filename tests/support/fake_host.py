@@ -192,6 +192,9 @@ class FakeHost:
     def describe_disk(self) -> wire.DiskStatus:
         return wire.DiskStatus()
 
+    def refuses_writes(self) -> bool:
+        return False
+
     def note_backup(self) -> None:
         pass
 

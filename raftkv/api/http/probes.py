@@ -15,7 +15,7 @@ from urllib.parse import parse_qs
 from raftkv.api.etcd_names import alarm_name
 from raftkv.api.http.activity_metrics import HealthChecks
 from raftkv.api.http.session import Handle, HttpRequest, Response
-from raftkv.raft import stalls
+from raftkv.raft import durability, stalls
 from raftkv.rpc.errors import RpcError
 from raftkv.server.failures import DISK_HANGS, NOT_FOR_LEARNERS
 from raftkv.server.server import Server
@@ -51,12 +51,14 @@ class Probes:
         run_steps(self._check_health(parse_qs(request.query)), respond)
 
     def _check_health(self, options: dict[str, list[str]]) -> Steps[str]:
-        """A member is healthy if there is a leader whose entries arrive, a linearizable read succeeds, and there is no
-        alarm. The options can leave out some of these conditions, as in etcd. Returns or raises the problem, if there
-        is one."""
+        """A member is healthy if there is a leader whose entries arrive and can be stored, a linearizable read
+        succeeds, and there is no alarm. The options can leave out some of these conditions, as in etcd. Returns or
+        raises the problem, if there is one."""
         is_local = options.get("serializable") == ["true"]
         if not is_local and (stall := self._host.status().replication_stall):
             return stalls.PROBLEMS[stall]
+        if not is_local and self._host.refuses_writes():
+            return durability.NO_MAJORITY
         # Kubernetes restarts a member whose serializable check fails, which must not interrupt a repair.
         kind = Kind.STATUS if is_local else Kind.LINEARIZABLE_READ
         if refusal := self._admission.refusal(kind, requires_leader=not is_local):

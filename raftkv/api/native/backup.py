@@ -19,6 +19,7 @@ from concurrent.futures import Future
 from typing import Final
 
 from raftkv.protocol.checksum import crc32c
+from raftkv.protocol.shortages import DIRECTORY_DELETED, DIRECTORY_DELETED_ADVICE
 from raftkv.replica.inputs import NotLeader, Query, Served, SnapshotRequest
 from raftkv.replica.saving import Save, short_reason
 from raftkv.rpc import StatusCode, timed_waits
@@ -45,6 +46,9 @@ class Backups:
     def serve(self, will_confirm: bool) -> Iterator[wire.BackupReply]:
         """Yield the replies of one backup. With `will_confirm`, the backup is recorded only when the client reports
         that it has stored the file. Raises RpcError."""
+        if self._host.status().has_lost_directory:
+            problem = f"the leader {DIRECTORY_DELETED}, and it can make no backup"
+            raise RpcError(StatusCode.UNAVAILABLE, f"{problem}: {DIRECTORY_DELETED_ADVICE}")
         if not self._free.acquire(blocking=False):
             raise no_effect(
                 StatusCode.RESOURCE_EXHAUSTED, f"{MAX_BACKUPS} backups are being made already", "try again later"

@@ -68,9 +68,11 @@ class Progress:
     """`AppendEntriesReply.sync_us` of the same reply, in seconds."""
     has_resigned: bool = False
     """`AppendEntriesReply.has_resigned` of the same reply."""
+    has_lost_directory: bool = False
+    """Whether the follower has reported that its data directory was deleted (durability.py)."""
     cannot_connect: bool = False
     reached: tuple[int, ...] = ()
-    """Both are the fields of these names in the same reply."""
+    """Both are the fields of these names in the last successful reply."""
     backlog: float = 0.0
     """`AppendEntriesReply.backlog_ms` of the same reply, in seconds; 0 if the follower could serve within the
     configured election timeout."""

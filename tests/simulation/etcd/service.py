@@ -293,6 +293,9 @@ class Service:
     def supports(self, version: int) -> bool:
         return True
 
+    def refuses_writes(self) -> bool:
+        return self._replica.refuses_writes()
+
     @property
     def etcd_api_enabled(self) -> bool:
         return self._replica.machine.etcd_api_enabled
