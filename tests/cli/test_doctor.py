@@ -10,11 +10,9 @@ from raftkv import Client, Error
 from raftkv.cli.client import main
 from raftkv.doctor.diagnosis import diagnose
 from raftkv.doctor.view import look
-from raftkv.protocol.versions import TOO_OLD
 from raftkv.testing.cluster import RaftCluster
 from tests.nemesis.conditions import Conditions, prepare
 from tests.nemesis.proxy import ProxiedNetwork
-from tests.support.fake_cluster import FakeCluster
 from tests.support.long_tests import long_test, slow_test, slow_variants
 from tests.support.processes import Cluster, wait_until
 from tests.support.settings import STEADY
@@ -81,13 +79,6 @@ def test_wrong_password_is_not_taken_for_a_lost_majority():
         [finding] = diagnose(ann).findings
     assert finding.name == "refused"
     assert "password" in finding.mend
-
-
-def test_member_that_is_too_old_to_be_examined_is_refused_with_how_to_upgrade():
-    with FakeCluster() as cluster, Client(cluster.addresses) as client:
-        [finding] = diagnose(client).findings
-    assert finding.name == "refused"
-    assert TOO_OLD in finding.mend
 
 
 @long_test

@@ -575,17 +575,3 @@ def test_results_of_the_checks_of_state_and_files_are_reported(metric, finding):
     seen = cluster()
     measure(seen[1], {metric: 1})
     assert findings(seen) == [finding]
-
-
-@pytest.mark.parametrize("version", ["1.8.0", "1.9.0"])
-def test_a_limit_that_is_set_to_its_default_is_not_expected_to_fall(version):
-    seen = cluster()
-    for member in seen:
-        member.reply.version = version
-        member.reply.state_bytes = 85 << 20
-        member.reply.quota_bytes = 1 << 30
-        member.reply.examination.deployment.memory_bytes = 256 << 20
-    if version == "1.9.0":
-        seen[0].reply.examination.metrics["raftkv_memory_overhead_bytes"] = 0  # only the leader is upgraded
-        seen[1].reply.version = seen[2].reply.version = "1.8.0"
-    assert "full_after_upgrade" not in [each.name for each in report_on(ExaminedCluster(seen)).findings]

@@ -10,10 +10,10 @@ from raftkv.peers.membership import Membership, MisdirectedRequest
 from raftkv.protocol.versions import OLDEST_PEER_VERSION, TOO_OLD, is_too_old
 from raftkv.wire import raft_pb2 as wire
 from tests.support.processes import wait_until
-from tests.support.sending import BULK, HEARTBEAT, VOTE, Peer, peer_at
+from tests.support.sending import BULK, HEARTBEAT, peer_at
 
 ADDRESSES = {1: "127.0.0.1:1", 2: "127.0.0.1:2"}
-WITHOUT_VERSION = wire.Identity(sender=2)
+PEER = Membership(2, ADDRESSES).identity_for(1)
 
 
 @pytest.fixture
@@ -33,27 +33,27 @@ def check(statuses, monkeypatch):
 
 
 def test_releases_are_compared_by_number():
-    releases = ["", "0.1.0", "1.1.9", "1.2.0", "1.10.0", "2.0.0rc1"]
-    assert [*filter(is_too_old, releases)] == ["0.1.0", "1.1.9"]
+    releases = ["", "0.1.0", "1.9.0", "1.10.0", "2.0.0rc1"]
+    assert [*filter(is_too_old, releases)] == ["0.1.0", "1.9.0"]
 
 
 @pytest.mark.parametrize(
     "later",
-    [wire.StatusReply(id=2, version="1.2.0"), wire.StatusReply(id=7, version="1.1.0"), None],
+    [wire.StatusReply(id=2, version="1.10.0"), wire.StatusReply(id=7, version="1.9.0"), None],
     ids=["upgraded", "another node", "no response"],
 )
 def test_requests_are_refused_only_while_the_peer_reports_an_old_release(check, statuses, later):
-    statuses += [wire.StatusReply(id=2, version="1.1.0"), later]
+    statuses += [wire.StatusReply(id=2, version="1.9.0"), later]
     with pytest.raises(MisdirectedRequest, match=f"node 2 {TOO_OLD}"):
-        check(WITHOUT_VERSION)
-    check(WITHOUT_VERSION)
+        check(PEER)
+    check(PEER)
 
 
-def test_current_members_and_callers_without_an_identity_are_not_asked(check, statuses):
-    statuses.append(wire.StatusReply(id=2, version="1.1.0"))
-    check(Membership(2, ADDRESSES).identity_for(1))
-    check(wire.Identity())
-    assert statuses
+def test_current_member_is_asked_once_and_a_caller_without_an_identity_never(check, statuses):
+    statuses += [wire.StatusReply(id=2, version="1.10.0"), wire.StatusReply(id=2, version="1.9.0")]
+    for identity in PEER, PEER, wire.Identity():
+        check(identity)
+    assert len(statuses) == 1
 
 
 def test_old_follower_gets_no_entries_and_does_not_count_until_it_is_upgraded(bench):
@@ -69,13 +69,3 @@ def test_old_follower_gets_no_entries_and_does_not_count_until_it_is_upgraded(be
             bench.sender.send(request)
             wait_until(lambda count=count: len(bench.replies) == count, "the reply counts")
         assert [bool(request.entries) for request in peer.requests] == [False, False, True]
-
-
-@pytest.mark.parametrize(("wall_clock_ms", "votes"), [(0, 0), (1, 1)], ids=["1.1.0", "1.2.0"])
-def test_vote_counts_unless_the_voter_is_too_old(bench, monkeypatch, wall_clock_ms, votes):
-    reply = wire.RequestVoteReply(term=1, vote_granted=True, incarnation=b"i" * 16, wall_clock_ms=wall_clock_ms)
-    monkeypatch.setattr(Peer, "_request_vote", lambda *_: reply)
-    with peer_at(bench.address):
-        bench.sender.send(VOTE)
-        wait_until(lambda: bench.replies or bench.failures, "the response")
-        assert (len(bench.replies), TOO_OLD in "".join(bench.notes)) == (votes, not votes)

@@ -1,15 +1,18 @@
 """Clusters of earlier releases are upgraded, with the released programs themselves."""
 
+import sys
 import threading
+from pathlib import Path
 
 import pytest
 
+from raftkv import NotApplied, __version__
 from raftkv.cli.client import main
-from raftkv.protocol.versions import STATE_VERSION, TOO_OLD
+from raftkv.protocol.versions import OLDEST_PEER_VERSION, STATE_VERSION, TOO_OLD, WAY_FORWARD
 from tests.support.certificates import LOCAL, Authority
 from tests.support.etcd_calls import Calls
 from tests.support.long_tests import merge_test, slow_test
-from tests.support.processes import Cluster, Node, free_addresses, unexpected_in, wait_until
+from tests.support.processes import Cluster, Node, free_addresses, run, unexpected_in, wait_until
 from tests.support.programs import run_main
 from tests.support.releases import FIRST_RELEASES, LAST_RELEASE, RELEASES, program_of
 from tests.support.rolling import has_caught_up
@@ -31,6 +34,15 @@ def older_release(request):
 def older(older_release, tmp_path_factory):
     """The command of a release whose nodes are too old to be peers."""
     return [str(program_of(OLDER[older_release], tmp_path_factory.mktemp("released")))]
+
+
+def say(node_program, cluster, *commands):
+    """Run commands with the client of that node's release, since ours refuses it. Returns the replies."""
+    words = [*cluster.addresses, "--timeout=60", *([f"--cacert={cluster.ca}"] if cluster.ca else [])]
+    words += [word for command in commands for word in ("-c", command)]
+    done = run([sys.executable, str(Path(*node_program).with_name("client.py")), *words], cluster.directory, 120)
+    assert done.status == 0, done
+    return done.stdout.split()
 
 
 class Load:
@@ -101,7 +113,10 @@ def test_older_cluster_is_upgraded_with_all_members_stopped_and_serves_with_a_ma
     with Cluster(tmp_path, 3, is_forked=True) as cluster, cluster.client(timeout=30) as client:
         now, cluster.program, cluster.has_settings = cluster.program, older, False
         cluster.start()
-        client.set("before", "kept")
+        say(older, cluster, "SET before kept")
+        with pytest.raises(NotApplied, match=f"too old for {__version__}; {WAY_FORWARD}") as refused:
+            client.set("before", "overwritten")
+        assert refused.value.code == "FAILED_PRECONDITION"
         cluster.wait_caught_up()
         cluster.stop()
         cluster.program = now
@@ -110,11 +125,15 @@ def test_older_cluster_is_upgraded_with_all_members_stopped_and_serves_with_a_ma
         assert (client.get("before"), client.incr("n")) == (b"kept", 1)
         client.put("k", "v", ttl=600)
         client.users.add_role("reader")
+        with client.lock("lock"):
+            assert cluster.leader().status(60).state_version >= OLDEST_PEER_VERSION
         with Calls(cluster[2].address) as calls:
             assert calls.KV.Range(key=b"k").kvs[0].value == b"v"
 
         cluster[3].start()
         wait_until(lambda: cluster[1].status(60).state_version == STATE_VERSION, "the version has risen", 60)
+        if older_release == "1.9.0":
+            return  # it has the same formats
         cluster[1].stop()
         cluster.program = older
         cluster[1].start(wait=False)
@@ -131,16 +150,16 @@ def test_older_cluster_is_upgraded_with_all_members_stopped_and_serves_with_a_ma
 
 
 def test_upgraded_node_refuses_an_older_leader_and_says_how_to_upgrade(older, tmp_path):
-    with Cluster(tmp_path, 3, is_forked=True) as cluster, cluster.client(timeout=30) as client:
+    with Cluster(tmp_path, 3, is_forked=True) as cluster:
         now, cluster.program, cluster.has_settings = cluster.program, older, False
         cluster.start()
-        client.set("before", "kept")
+        say(older, cluster, "SET before kept")
         node = cluster.followers()[0]
         node.stop()
         cluster.program = now
         node.start()
         wait_until(lambda: "refuses node" in node.log and TOO_OLD in node.log, "it refuses the leader", 30.0)
-        client.set("after", "kept")
+        say(older, cluster, "SET after kept")
         assert not unexpected_in(node.log)
 
         node.stop()
@@ -160,23 +179,30 @@ def unstarted_cluster(request, tmp_path):
         yield cluster
 
 
-def test_rolling_upgrade_from_a_refused_release_keeps_all_writes_and_can_be_finished(unstarted_cluster, tmp_path):
+@pytest.mark.parametrize("release", ["1.2.0", "1.9.0"])
+def test_rolling_upgrade_from_a_refused_release_keeps_all_writes_and_can_be_finished(
+    unstarted_cluster, release, tmp_path
+):
     cluster = unstarted_cluster
     doctor = [*cluster.addresses, *([f"--cacert={cluster.ca}"] if cluster.ca else []), "-c", "DOCTOR"]
     with cluster.client(timeout=60) as client:
-        now, cluster.program = cluster.program, [str(program_of(RELEASES["1.9.0"], tmp_path / "released"))]
+        now, older = cluster.program, [str(program_of(RELEASES[release], tmp_path / "released"))]
+        cluster.program = older
         cluster.start()
-        assert client.incr("n") == 1
+        assert say(older, cluster, "INCR n") == ["1"]
         cluster.wait_caught_up(60)
         (first, last), second, cluster.program = cluster.followers(), cluster.leader(), now
         first.stop()
         first.start()
         wait_until(lambda: TOO_OLD in first.log and TOO_OLD in second.log, "both sides log the refusal", 60)
-        assert client.incr("n") == 2
-        assert TOO_OLD in " ".join(run_main(main, *doctor).out.decode().split())
+        assert say(older, cluster, "INCR n") == ["2"]
+        report = " ".join(run_main(main, *doctor).out.decode().lower().split())
+        assert f"runs raftkv {release}" in report
+        assert WAY_FORWARD in report
+        with pytest.raises(NotApplied, match=f"runs raftkv {release}"), cluster.client(timeout=2) as hasty:
+            hasty.incr("n")
 
         second.kill()
-        wait_until(lambda: f"at {last.address} {TOO_OLD}" in first.log, "the old member's vote is ignored", 60)
         second.start()
         wait_until(lambda: first.status(60).serving or second.status(60).serving, "the new majority serves", 60)
         assert client.incr("n") == 3
@@ -189,6 +215,7 @@ def test_rolling_upgrade_from_a_refused_release_keeps_all_writes_and_can_be_fini
         assert not any(unexpected_in(node.whole_log) for node in cluster.nodes)
 
 
+@pytest.mark.parametrize("older_release", [*FIRST_RELEASES, "0.1.0", "1.0.0", "1.1.0", "1.2.0"], indirect=True)
 def test_older_node_cannot_join_and_the_leader_says_how_to_upgrade(older, tmp_path):
     with Cluster(tmp_path, 1, is_forked=True) as cluster, cluster.client() as client:
         cluster.start()

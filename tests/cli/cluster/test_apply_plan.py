@@ -275,9 +275,21 @@ def test_run_takes_only_the_safe_steps_and_names_what_is_left(sets, steps, probl
 
 
 def test_machine_with_another_version_is_told_the_newest_version_of_the_members():
-    now = Model(added=[4], overrides={4: {"version": "1.8.0"}}).gather_facts()
-    members = {id: replace(member, version=f"1.{min(id + 8, 10)}.0") for id, member in now.members.items()}
-    assert "it has raftkv 1.8.0, and the members have 1.10.0;" in str(plan(replace(now, members=members)))
+    now = Model(added=[4], overrides={4: {"version": "2.8.0"}}).gather_facts()
+    members = {id: replace(member, version=f"2.{min(id + 8, 10)}.0") for id, member in now.members.items()}
+    assert "it has raftkv 2.8.0, and the members have 2.10.0;" in str(plan(replace(now, members=members)))
+
+
+@pytest.mark.parametrize("running", [{1, 2, 3}, {1}])
+def test_upgrade_is_refused_before_any_step_while_a_member_runs_an_older_release(running):
+    model = Model(running=running, upgrade=True, options={"too_old": ("kv1:2379 runs raftkv 1.9.0",)})
+    taken, problems = model.apply()
+    assert (taken, "upgrade to 1.10.0 first" in problems, "--no-backup" in problems) == ("", True, True)
+
+
+def test_older_release_is_not_installed():
+    taken, problems = Model(upgrade=True, overrides={2: {"version": "1.9.0"}}).apply()
+    assert (taken, "would start with raftkv 1.9.0" in problems) == ("", True)
 
 
 def test_machine_that_a_finished_recovery_has_left_out_is_uninstalled():

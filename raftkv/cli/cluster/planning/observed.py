@@ -82,6 +82,8 @@ class ObservedState:
     members: Mapping[int, MemberState] = field(default_factory=dict)
     """The cluster's members by id; empty if there is no leader."""
     leaders_cluster_id: str = ""
+    too_old: tuple[str, ...] = ()
+    """For each member that runs a release before OLDEST_PEER_RELEASE, a text that says so."""
     lease_s: float = 0.0
     unrevoked: frozenset[int] = frozenset()
     """The ids of removed machines with a certificate that the folder's revocation lists lack."""

@@ -15,7 +15,7 @@ from raftkv.cli.cluster.planning.observed import MachineState, ObservedState
 from raftkv.cli.cluster.planning.steps import INSTALLING, Action, Step
 from raftkv.cli.cluster.scripts.ask_cluster import restart_risk
 from raftkv.doctor.folder_checks import differences
-from raftkv.protocol.versions import version_key
+from raftkv.protocol.versions import OLDEST_PEER_RELEASE, is_too_old, version_key
 
 NO_LEADER: Final = (
     "no leader responds; a majority of the members must be running, and this computer must reach their client port, "
@@ -66,6 +66,14 @@ def _refusals(observed: ObservedState) -> Iterator[str]:
         if machine.moving_from:
             yield f"{machine.name} is being moved; first complete the steps that `raftkv setup DIR --move` prints"
     yield from (f"{machine.name}: {state.obstacle}" for machine, state in observed.reached if state.obstacle)
+    if observed.too_old:
+        yield (
+            f"{observed.too_old[0]}. Either upgrade to {OLDEST_PEER_RELEASE} first, with the `raftkv apply` of that "
+            "release. Or run `raftkv-machine backup` on one machine and `raftkv-machine stop` on each, and repeat this "
+            "command with --no-backup"
+        )
+    elif old := [state.version for _, state in observed.reached if is_too_old(state.version)]:
+        yield f"a node would start with raftkv {old[0]}; install {OLDEST_PEER_RELEASE} or later"
     ids = {machine.name: state.cluster_id for machine, state in observed.reached}
     ids["the leader"] = observed.leaders_cluster_id
     for machine in observed.cluster.removed:
