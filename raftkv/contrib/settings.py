@@ -26,6 +26,14 @@ _NAMES_IN_REDIS: Final = {
     "ssl_certfile": "cert",
     "ssl_keyfile": "key",
 }
+_OF_SECURITY: Final = re.compile(
+    r"(ssl|tls)(_.*)?|ca|cert|key|profile|user(name)?|password(_file)?|credential_provider"
+)
+"""Matches the names of the options that ask for TLS or a login. None of them may be ignored."""
+_OF_VERIFICATION: Final = "ssl_cert_reqs", "ssl_check_hostname", "ssl_server_hostname"
+"""With any value, these options only ask for TLS: the client always verifies the nodes' certificates."""
+_NESTED: Final = "connection_pool_kwargs", "redis_client_kwargs"
+"""The options in which django-redis takes further ones."""
 _NO_DATABASES: Final = "raftkv has no numbered databases, so give each application its own KEY_PREFIX or key_prefix"
 _ADVICE: Final = {
     "db": _NO_DATABASES,
@@ -40,14 +48,21 @@ _URL: Final = re.compile(r"(?:raftkv://)?(.*@)?([^?]*?)(?:/(\d+))?/*(\?.*)?", re
 def client_settings(location: Location, options: Mapping[str, Any]) -> tuple[str | None, dict[str, Any]]:
     """Return the addresses or the URL, and the other arguments of a client. Raises WrongValue."""
     addresses, in_url = read_location(location)
+    options = _unnested(options)
     arguments: dict[str, Any] = {}
+    asks_for_tls = False
     for given in sorted(options, key=lambda name: not name.islower()):
         name, value = _NAMES_IN_REDIS.get(given.lower(), given.lower()), options[given]
+        if name in _OF_VERIFICATION or (name == "tls" and value):
+            asks_for_tls = True
+            continue
         is_unset = (value is None and name != "timeout") or (value == "" and not given.islower())
         if is_unset or (name == "db" and str(value) == "0"):
             continue
         if name not in _OPTIONS:
             advice = _ADVICE.get(name, f"the client's options are {', '.join(_OPTIONS)}")
+            if value and _OF_SECURITY.fullmatch(name):
+                raise WrongValue(f"replace the option {given}, which asks for TLS or a login: {advice}")
             if given.islower():
                 raise WrongValue(f"remove the option {given}: {advice}")
             LOG.warning("raftkv: the option %s has no effect, and can be removed: %s", given, advice)
@@ -56,7 +71,24 @@ def client_settings(location: Location, options: Mapping[str, Any]) -> tuple[str
             name, value = "password", Path(str(value))
         if name in in_url or arguments.setdefault(name, value) != value:
             LOG.warning("raftkv: the option %s has no effect, since the URL or another option sets %s", given, name)
+    if asks_for_tls:
+        if re.search(r"[?&]tls=(false|0)(&|$)", addresses or "", re.IGNORECASE):
+            raise WrongValue("an option asks for TLS, but the URL has tls=false: remove one of them")
+        arguments["tls"] = True
     return addresses, arguments
+
+
+def security_options(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return those of a Redis connection's options that ask for TLS or a login."""
+    found = {name: value for name, value in options.items() if _OF_SECURITY.fullmatch(name.lower())}
+    return found | {"ssl": True} if "ssl" in str(options.get("connection_class", "")).lower() else found
+
+
+def _unnested(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Add the nested options that ask for TLS or a login to the others, which take precedence."""
+    groups = [value for name, value in options.items() if name.lower() in _NESTED and isinstance(value, Mapping)]
+    nested = {name.upper(): value for group in groups for name, value in security_options(group).items()}
+    return nested | {name: value for name, value in options.items() if value or name not in nested}
 
 
 def read_location(location: Location) -> tuple[str | None, set[str]]:

@@ -23,7 +23,8 @@ from django.core.cache import CacheKeyWarning, caches
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import CommandError, call_command
 from django.db import transaction
-from django.test import override_settings
+from django.test import RequestFactory, override_settings
+from django.urls import ResolverMatch
 from django.utils import timezone
 from django.views.debug import ExceptionReporter
 
@@ -319,11 +320,26 @@ def test_refused_set_drops_the_old_value_unless_that_is_the_only_copy_of_a_sessi
     assert cache.get_many([copy, only, "a", "b"]) == {only: "old", "b": "new"}
 
 
-def test_wrong_option_in_upper_case_gets_only_a_warning(addresses, prefix, caplog):
-    cache = Cache([f"raftkv://{each}/0" for each in addresses], {"KEY_PREFIX": prefix, "OPTIONS": {"PASSWORD": "x"}})
-    assert cache.add("key", 1)
-    assert "user is missing" in caplog.text
-    assert "(PASSWORD)" in caplog.text
+def test_wrong_login_in_upper_case_is_not_dropped(addresses):
+    cache = Cache([f"raftkv://{each}/0" for each in addresses], {"OPTIONS": {"PASSWORD": "x"}})
+    with pytest.raises(Error, match="user is missing"):
+        cache.add("key", 1)
+
+
+@pytest.mark.parametrize("password", ["hunter2", "a@hunter2 '/"])
+def test_error_report_shows_no_password_of_the_settings_or_the_environment(password):
+    url = f"raftkv://ann@example.com:{password}@kv:2379"
+    cache = {"default": {"BACKEND": "raftkv.contrib.django.Cache", "LOCATION": [url]}}
+    with override_settings(CACHES=cache, CELERY_BROKER_URL=url, RATELIMIT_STORAGE=f"async+{url}"):
+        with pytest.raises(ZeroDivisionError) as caught:
+            _ = 1 / 0
+        request = RequestFactory().get("/", RAFTKV_URL=url)
+        request.resolver_match = ResolverMatch(print, (), {})
+        reporter = ExceptionReporter(request, caught.type, caught.value, None)
+        for report in reporter.get_traceback_text(), reporter.get_traceback_html():
+            assert "hunter2" not in report
+            assert report.count("raftkv://ann@example.com:********@kv:2379") == 4
+        assert settings.CACHES["default"]["LOCATION"] == [url]
 
 
 @pytest.mark.parametrize("end", ["/7", "?ca=/missing", "?typo=1", "?timeout=0.05"])

@@ -23,9 +23,11 @@ from raftkv.contrib.celery.beat import Scheduler as Scheduler
 from raftkv.contrib.celery.broker import note_next_task
 from raftkv.contrib.celery.calls import unless_full
 from raftkv.contrib.common import become_worker, is_worker
+from raftkv.contrib.error_reports import hide_passwords_from_django
 
 TRANSPORT_ALIASES["raftkv"] = "raftkv.contrib.celery.transport:Transport"
 BACKEND_ALIASES["raftkv"] = "raftkv.contrib.celery.results:Backend"
+hide_passwords_from_django()
 
 
 def _stop_worker(main_process: int) -> None:
@@ -51,6 +53,7 @@ def _prepare_worker() -> None:
     become_worker(partial(_stop_worker, _main_process()))
     signals.task_received.connect(guard)
     keep_unusable_tasks()
+    hide_passwords_from_django()  # a worker may import Django after this package
     # Celery lets a new worker ask the others which tasks are revoked only with certain brokers. Add raftkv to them.
     if "raftkv" not in Mingle.compatible_transports:
         Mingle.compatible_transports.add("raftkv")

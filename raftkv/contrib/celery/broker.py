@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import hashlib
 import time
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -45,12 +46,13 @@ counted."""
 @dataclass(frozen=True)
 class Broker:
     url: str
-    password: str | None = field(repr=False)
+    options: Mapping[str, Any] = field(repr=False)
+    """The client's options for TLS and the login."""
     prefix: str
 
     @property
     def client(self) -> Client:
-        return await_client(self.url, password=self.password)
+        return await_client(self.url, self.options)
 
     def queue_key(self, name: str) -> str:
         return f"{self.prefix}queues/{name}"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from enum import Enum, auto
@@ -23,13 +23,13 @@ from raftkv.contrib.common import (
     LOG,
     PAUSE_S,
     ClusterReplaced,
+    TaskClient,
     follow_restore,
     is_outage,
     is_refusal,
     is_worker,
     note_refusal,
     outlast,
-    shared_client,
 )
 
 T = TypeVar("T")
@@ -75,18 +75,20 @@ def call(function: Callable[..., T], *arguments: Any, **options: Any) -> T:
     return _despite_time_limit(_wait_until_accepted, attempt) if _runs_task() else attempt()
 
 
-def await_client(url: str, **options: Any) -> Client:
+def await_client(url: str, options: Mapping[str, Any]) -> Client:
     """Return the shared client. A worker that is at a task waits until the client can be created: each new process of
     the pool reads the profile, which may be half copied or unreadable during its renewal."""
+    __traceback_hide__ = True  # from error reports, since the options may have the URL's password
+    shared = TaskClient(url, options)
 
     def attempt() -> Client:
         try:
-            return shared_client(url, **options)
+            return shared.get()
         except Error as error:
             raise Refused(str(error)) from None
 
     try:
-        return shared_client(url, **options)
+        return shared.get()
     except Error:
         if not _works_on_task():
             raise

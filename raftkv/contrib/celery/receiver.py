@@ -157,7 +157,8 @@ class Receiver:
         self._client = self.run(self._connect())
 
     async def _connect(self) -> AsyncClient:
-        settings = client_settings(self._broker.url, {"password": self._broker.password})
+        __traceback_hide__ = True  # from error reports, since the options may have the URL's password
+        settings = client_settings(self._broker.url, self._broker.options)
         url, options = redirected(self.test and self.test[0], *settings)
         return AsyncClient(url, **options)
 

@@ -18,7 +18,7 @@ from raftkv.client.internal import make_leases, run_on_store
 from raftkv.contrib.celery import pieces
 from raftkv.contrib.celery.calls import Purpose, await_client, call, ends_task, write
 from raftkv.contrib.celery.chords import Chord
-from raftkv.contrib.celery.redis_settings import warn_of_redis_settings
+from raftkv.contrib.celery.redis_settings import options_of_backend
 from raftkv.contrib.common import is_outage, storable
 from raftkv.contrib.eviction import warn_of_eviction
 
@@ -47,7 +47,7 @@ class Backend(KeyValueStoreBackend):
             raise ValueError("in the user and password of the URL, write / as %2F, ? as %3F, and # as %23")
         self.prefix: bytes = self.app.conf.result_backend_transport_options.get("key_prefix", "celery/").encode()
         self.prefix += b"results/"
-        warn_of_redis_settings(self.app.conf.result_backend_transport_options, self.app.conf.redis_backend_use_ssl)
+        self._options = options_of_backend(self.url, self.app.conf)
         self.pieces: bytes = self.prefix + b"pieces/"
         self.chord_lease = "", 0, 0.0
         """The id of a chord, the lease of its latest part, and until when further parts may share that lease
@@ -59,7 +59,7 @@ class Backend(KeyValueStoreBackend):
 
     @property
     def client(self) -> Client:
-        return await_client(self.url)
+        return await_client(self.url, self._options)
 
     def as_uri(self, include_password: bool = False) -> str:
         return str(self.url) if include_password else re.sub(r"(://[^:]*:).*@", r"\1**@", self.url)

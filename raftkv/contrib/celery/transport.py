@@ -39,7 +39,7 @@ from raftkv.contrib.celery.calls import call
 from raftkv.contrib.celery.declarations import DEAD_LETTERS, effective_arguments, warn_of_ignored
 from raftkv.contrib.celery.fixtures import Declarations, restore_workers_bindings
 from raftkv.contrib.celery.receiver import Delivery, Receiver
-from raftkv.contrib.celery.redis_settings import claim_queue, warn_of_redis_settings
+from raftkv.contrib.celery.redis_settings import claim_queue, options_of_broker
 from raftkv.contrib.common import LOG, become_worker, storable
 from raftkv.contrib.redirection import current_test
 
@@ -323,6 +323,15 @@ class Channel(virtual.Channel):
         return True
 
 
+def _split_off_password(connection: Any) -> None:
+    """Take the password out of the connection's URL, which `celery inspect stats` shows as the host name."""
+    login, _, rest = connection.hostname.rpartition("@")
+    if login.count(":") > 1:
+        scheme, user, password = login.split(":", 2)
+        connection.hostname = f"{scheme}:{user}@{rest}"
+        connection.password = unquote(password)
+
+
 class Transport(virtual.Transport):
     Channel = Channel
     driver_type = driver_name = "raftkv"
@@ -336,13 +345,9 @@ class Transport(virtual.Transport):
         super().__init__(client, **options)
         if len(client.alt) > 1:
             raise ValueError("give one URL, with commas between its further addresses: raftkv://a:1?members=b:2,c:3")
-        login, _, rest = client.hostname.rpartition("@")
-        if login.count(":") > 1:  # `celery inspect stats` shows the host name, but not the password
-            scheme, user, password = login.split(":", 2)
-            client.hostname = f"{scheme}:{user}@{rest}"
-            client.password = unquote(password)
-        self.broker = Broker(client.hostname, client.password, client.transport_options.get("key_prefix", "celery/"))
-        warn_of_redis_settings(client.transport_options, client.ssl)
+        _split_off_password(client)
+        prefix = client.transport_options.get("key_prefix", "celery/")
+        self.broker = Broker(client.hostname, options_of_broker(client), prefix)
         self.bindings = Bindings(self.broker)
         self.declarations = Declarations(self.broker.url, self.bindings, partial(bool, self._callbacks))
         client.declared_entities = self.declarations
@@ -389,9 +394,9 @@ class Transport(virtual.Transport):
         return __version__
 
     def as_uri(self, uri: str, include_password: bool = False, mask: str = "**") -> str:
-        if not self.broker.password:
+        if not (password := self.broker.options.get("password")):
             return uri
-        return uri.replace("@", f":{quote(self.broker.password, safe='') if include_password else mask}@", 1)
+        return uri.replace("@", f":{quote(str(password), safe='') if include_password else mask}@", 1)
 
     def establish_connection(self) -> Any:
         call(lambda: self.broker.client.exists(self.broker.prefix))

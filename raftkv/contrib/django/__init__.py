@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from raftkv.contrib.django.cache import Cache
+from raftkv.contrib.error_reports import hide_passwords_from_django
 
 __all__ = ["Cache"]
+
+hide_passwords_from_django()
 
 
 def __getattr__(name: str) -> object:

@@ -35,7 +35,6 @@ _STEP_KEYS: Final = 500
 _TOO_LARGE: Final = "RESOURCE_EXHAUSTED", "INVALID_ARGUMENT"
 _SESSION: Final = re.compile(r"django\.contrib\.sessions\.cache(?!d_db)")
 """Matches the start of the key of a session whose only copy is in the cache."""
-_OF_TLS: Final = re.compile("SSL.*|TLS|CA|CERT|KEY|PROFILE", re.IGNORECASE)
 _COUNTER: Final = b"I%d\n."
 """An integer in pickle's protocol 0. The cluster can add to it, and `pickle.loads` reads it."""
 
@@ -75,24 +74,6 @@ def _in_outage(fallback: Callable[..., Any] = lambda *_, **__: None) -> Callable
     return decorate
 
 
-class _CacheClient(SharedClient):
-    def _create(self, options: Mapping[str, Any], test_url: str | None) -> Client | Error:
-        """Create the client. If that fails, try again without the options in upper case, except those for TLS.
-
-        raftkv 1.1.0 ignored these options, so a wrong one must not stop a site that ran with it. But the client never
-        does without TLS that an option asks for.
-        """
-        if not isinstance(first := super()._create(options, test_url), Error):
-            return first
-        kept = {name: value for name, value in options.items() if name.islower() or _OF_TLS.fullmatch(name)}
-        second = super()._create(kept, test_url)
-        if isinstance(second, Error):
-            return first
-        ignored = ", ".join(name for name in options if name not in kept)
-        LOG.warning("raftkv: the cache's client ignores options in upper case (%s): %s", ignored, first)
-        return second
-
-
 class Cache(BaseCache):
     def __init__(self, location: str | Iterable[str], params: dict[str, Any]) -> None:
         """`OPTIONS` other than those below are arguments of `Client`."""
@@ -104,7 +85,7 @@ class Cache(BaseCache):
         self._ignores_outages = options.pop("IGNORE_EXCEPTIONS", options.pop("ignore_exceptions", False))
         self._max_bytes = options.pop("MAX_BYTES", options.pop("max_bytes", None))
         options.pop("key_prefix", None)
-        self._shared = _CacheClient(location, options, fail_fast=True)
+        self._shared = SharedClient(location, options, fail_fast=True)
         self._prefix = prefix_of(params)
 
     @property

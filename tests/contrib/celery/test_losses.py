@@ -99,11 +99,11 @@ def test_eta_without_a_time_zone_is_in_utc(app, connection, monkeypatch, request
     assert got[0].headers["id"] == result.id
 
 
-def test_key_prefix_and_tls_in_the_form_of_redis_get_a_warning(url, caplog):
+def test_key_prefix_in_the_form_of_redis_gets_a_warning(url, caplog):
     warn_once.cache_clear()
-    with Connection(url, ssl=True, transport_options={"global_keyprefix": "shop"}) as connection:
+    with Connection(url, transport_options={"global_keyprefix": "shop"}) as connection:
         connection.connect()
-    assert ("its own key_prefix" in caplog.text, "?tls=true" in caplog.text) == (True, True)
+    assert "its own key_prefix" in caplog.text
 
 
 @slow_test

@@ -18,7 +18,7 @@ def test_task_that_sends_another_waits_until_the_profile_can_be_read(monkeypatch
     unreadable, client = NotApplied("client.pem is empty", "INVALID_ARGUMENT"), object()
     monkeypatch.setattr("raftkv.contrib.common.TaskClient.get", Mock(side_effect=[*[unreadable] * 3, client]))
     monkeypatch.setattr("raftkv.contrib.common._is_worker", True)
-    broker = Broker("raftkv://", None, "celery/")
+    broker = Broker("raftkv://", {}, "celery/")
     with pytest.raises(NotApplied):
         broker.queue("celery")
     with Celery(set_as_current=False) as app:
