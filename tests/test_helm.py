@@ -15,6 +15,14 @@ from tests.support.setup_folders import HOSTS, set_up
 ISSUER = {"issuer": {"name": "ca"}}
 SHOP = {"name": "shop", "quota": "1GiB"}
 EVERYTHING = {"tls": ISSUER, "applications": [SHOP], "settings": {"LEASES": "off"}, "addedMembers": 1}
+TRUSTED_BY_IMAGE = {
+    "raftkv:1.10.0": None,
+    "registry:5000/raftkv:v1.10.0-slim": None,
+    f"raftkv:1@sha256:{'a' * 64}": None,
+    "raftkv:2.0.0": "*",
+    "raftkv:10.1": "*",
+    "registry:1/raftkv": "*",
+}
 PLACEMENT = {
     "imagePullSecrets": [{"name": "registry"}],
     "nodeSelector": {"pool": "databases"},
@@ -84,6 +92,23 @@ def test_chart_and_manifests_make_the_same_cluster(tmp_path):
     assert found.keys() == expected.keys()
     for name, part in expected.items():
         assert comparable(found[name]) == comparable(part), name
+
+
+@needs_helm
+@slow_test
+@pytest.mark.parametrize(("image", "trusted"), TRUSTED_BY_IMAGE.items())
+def test_all_networks_are_trusted_unless_the_image_refuses_that_setting(image, trusted, tmp_path):
+    set_up(tmp_path, *HOSTS, "--for", "kubernetes", "--namespace", "staging", "--image", image)
+    for parts in rendered(image=image), by_name((tmp_path / "kubernetes/nodes.yaml").read_text()):
+        [node] = parts["StatefulSet", "kv"]["spec"]["template"]["spec"]["containers"]
+        assert environment_of(node).get("RAFTKV_TRUSTED_NETWORKS") == trusted
+        assert environment_of(node)["RAFTKV_CLIENT_CERTS"] == "required"
+
+
+@needs_helm
+def test_trusted_networks_can_be_narrowed():
+    pods = rendered(settings={"TRUSTED_NETWORKS": "private"})["StatefulSet", "kv"]["spec"]["template"]["spec"]
+    assert environment_of(pods["containers"][0])["RAFTKV_TRUSTED_NETWORKS"] == "private"
 
 
 @needs_helm
