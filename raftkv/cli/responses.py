@@ -399,7 +399,7 @@ def _named(row: HeldLock | QueueRow | Quota) -> bytes:
         text = f" uses {show_bytes(row.size)} of its quota of {show_bytes(row.max_bytes)}{', and evicts' * row.evict}"
     else:
         text = f" waiting {row.waiting} running {row.running} delayed {row.delayed} failed {row.failed}"
-        text += f" oldest {int(row.oldest_age)} s" if row.oldest_age else ""  # nodes of 1.0.0 know no age
+        text += f" oldest {int(row.oldest_age)} s" if row.oldest_age else ""
         text += f" longest hold {show_age(row.longest_hold)}" if row.longest_hold >= 1 else ""
         text += f" reserved {row.reserved}" if row.reserved else ""
         text += f" expired {row.expired}" if row.expired else ""

@@ -87,8 +87,7 @@ def make_backup(cluster: Cluster, path: str | os.PathLike[str], progress: Progre
 def confirm_backup(cluster: Cluster) -> None:
     """Tell the cluster that a backup is stored, so that DOCTOR counts it. The backup is good even if this fails.
 
-    The confirmation is a field of the Status request, since nodes of every release relay that call, and an older node
-    ignores the field.
+    The confirmation is a field of the Status request, since followers relay that call.
     """
     deadline = monotonic() + min(cluster.timeout, _CONFIRM_S)
     backoff = Backoff()

@@ -26,7 +26,7 @@ def warn_of_eviction(client: Client, prefix: str, *folders: str) -> None:
     if now < times.get(data := (prefix, *folders), now):
         return
     times[data] = now + _CHECK_S
-    with suppress(Error):  # nodes of 1.1.0 have no quotas
+    with suppress(Error):  # a warning is not worth a failed call
         for evicting in [quota.prefix for quota in client.quotas() if quota.evict]:
             name = evicting.decode(errors="surrogateescape")
             if any(name.startswith(prefix + each) or (prefix + each).startswith(name) for each in folders):
@@ -47,7 +47,7 @@ def check_pieces_fit(client: Client, keys: list[bytes], size: int) -> None:
     """Raise ValueError if these keys, with `size` bytes of values in all, would evict each other. The leader can't
     detect this, since each key is written in a transaction of its own."""
     size += sum(len(key) + _KEY_BYTES for key in keys)
-    with suppress(Error):  # nodes of 1.1.0 have no quotas
+    with suppress(Error):  # the write that follows reports an outage
         for quota in client.quotas() if keys and not is_spared(keys[0], b"", True) else ():
             if quota.evict and keys[0].startswith(quota.prefix) and size > quota.max_bytes:
                 raise ValueError(

@@ -1,7 +1,7 @@
 """Storages for the package `limits`. Importing this module registers `raftkv://` and `async+raftkv://`.
 
 A hit is first recorded and then checked, so concurrent hits never exceed the limit together. Windows follow the clock
-of the process. Their keys are those of 1.1.0, so processes of both releases count together.
+of the process. The form of their keys must not change, or the counts would be lost at an upgrade.
 """
 
 from __future__ import annotations

@@ -140,7 +140,7 @@ class DiskMonitor:
         # A leader of this member's own term may have committed all entries on this member's disk with this member's own
         # acknowledgements. So in that term, only a commit beyond those entries shows progress without it.
         own_index = self._durable_index() if peer.term == own.term else own.applied_index
-        # A peer reports no time if it has not synced yet, or runs 1.6.0. Its disk is probably like this member's.
+        # A peer reports no time if it has not synced yet. Its disk is probably like this member's.
         peer_sync_s = peer.disk.sync_ms / 1000 or self._storage.sync_times.latest_s
         return (
             peer.cluster_id == membership.cluster_id

@@ -12,7 +12,7 @@ from raftkv.protocol.operations import MAX_PROCESS_BYTES
 from raftkv.version import __version__
 
 HEADER: Final = "raftkv-client"
-"""The header with the fields of `ClientIdentity`, percent-encoded and separated by spaces. Nodes of 1.4.0 ignore it."""
+"""The header with the fields of `ClientIdentity`, percent-encoded and separated by spaces."""
 MAX_HEADER_BYTES: Final = 500
 _FIELD_BYTES: Final = 64
 BYTES_PER_OPERATION: Final = 10 << 10

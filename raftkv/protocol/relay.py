@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Final
 
 HEADER: Final = "raftkv-relay"
-"""With this header, a follower relays the call to the leader. The leader ignores it, and so do nodes of 1.2.0."""
+"""With this header, a follower relays the call to the leader. The leader ignores it."""
 ENDED: Final = "the relay to member"
 """The beginning of a follower's error if its own connection to the leader has failed."""
 PING: Final = "Ping"
 """The `ClientRequest.call` that checks the whole route to a member. The response has the member's status, and waits for
-no disk and no quorum. Nodes up to 1.4.0 respond just as quickly, with the error that they do not know the method."""
+no disk and no quorum."""
 PATHS: Final = frozenset(
     [
         "/RaftNode/ServeClient",

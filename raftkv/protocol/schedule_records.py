@@ -1,7 +1,7 @@
 """Names and encodes the record in which a schedule reports its last run and its next due time.
 
-A record is only a help for the operator: claims alone decide what runs. A process of 1.8.0 writes no record, and a
-write may be refused, so a reader compares the record with the claims. docs/maintaining/formats.md describes the format.
+A record is only a help for the operator: claims alone decide what runs. Its write may be refused, so a reader
+compares the record with the claims. docs/maintaining/formats.md describes the format.
 """
 
 from __future__ import annotations

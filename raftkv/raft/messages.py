@@ -18,7 +18,7 @@ class Stall(IntEnum):
     QUORUM = 2
     """Its entries do not arrive at so many voters that none can be committed."""
     UNREACHABLE = 3
-    """The voters cannot open new connections to it. Followers up to 1.9.0 ignore this value."""
+    """The voters cannot open new connections to it."""
 
 
 class Durability(IntEnum):
@@ -130,24 +130,23 @@ class AppendEntriesReply(Envelope):
     own_delay_ms: int = 0
     """On success: how long the follower's last syncs and pauses took (tracker/own_delays.py)."""
     priority: int = 0
-    """On success: the follower's `Config.priority`. A follower of 1.2.0 reports none, and so has 0."""
+    """On success: the follower's `Config.priority`."""
     has_resigned: bool = False
     """On success: whether the follower has recently given up the leadership because it was slow or stalled."""
     backlog_ms: int = 0
-    """On success: how long the follower expects to need to apply its log (tracker/backlog.py). Followers up to 1.3.0
-    report none, and so count as up to date."""
+    """On success: how long the follower expects to need to apply its log (tracker/backlog.py)."""
     sync_us: int = 0
     """On success: how long a sync of the follower's log takes (tracker/disk_speed.py). If it is 0, the leader uses
-    `own_delay_ms`, which includes the time to apply. Followers up to 1.5.0 always report 0."""
+    `own_delay_ms`, which includes the time to apply."""
     earlier_stalls: int = 0
     """On success: how many leaders in a row have stepped down because of a stall, if the follower has just done so
     (stalls.py)."""
     is_busy: bool = False
     """Whether new entries have to wait at the follower, because it is in the middle of a long apply, or its driver
-    delays them. Followers up to 1.8.0 never report this."""
+    delays them."""
     cannot_connect: bool = False
     """On success: whether the follower's new connections to the leader have been failing for long (reachability.py).
-    Followers up to 1.9.0 never report this."""
+    """
     reached: tuple[int, ...] = ()
     """With `cannot_connect`: the other voters to which its new connections succeed, and whose own reach it."""
     has_lost_directory: bool = False
@@ -180,7 +179,7 @@ class RequestVoteReply(Envelope):
     remaining_lease_ms: int = 0
     """How long the voter's promises to earlier leaders still hold; milliseconds, rounded up."""
     refusal: str = field(default="", compare=False)
-    """Why the vote is not granted; only for logs. Voters up to 1.5.0 give no reason."""
+    """Why the vote is not granted; only for logs."""
 
 
 @dataclass(frozen=True, slots=True)

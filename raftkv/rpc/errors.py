@@ -10,8 +10,7 @@ TRAILER: Final = "call-effect"
 """The name of the trailer that carries `RpcError.had_no_effect`. Its value is `none` if that is true, else
 `unknown`."""
 _NO_EFFECT: Final = "; nothing has been done"
-"""Says in the details that a call had no effect: for people, and for clients of earlier releases, which do not know the
-trailer."""
+"""Says in the details that a call had no effect, for people."""
 
 
 class Refusal(NamedTuple):

@@ -39,7 +39,7 @@ _OWN_SETTINGS: Final = (
     (frames.MAX_FRAME_SIZE, MAX_FRAME_BYTES),
     (frames.MAX_HEADER_LIST_SIZE, messages.MAX_HEADER_BYTES),
 )
-"""The first settings that this server sends, as 1.2.0 did. They must not change: released clients assume that a server
+"""The first settings that this server sends. They must not change: released clients assume that a server
 with other values is a proxy."""
 _GRPCIO_SETTING: Final = 0xFE03, 1
 """GRPC_ALLOW_TRUE_BINARY_METADATA. A node on grpcio is recognized by having it among its first settings."""

@@ -340,7 +340,7 @@ def is_settled(reply: StatusReply | None) -> bool:
 
 
 def has_all_features(reply: StatusReply | None) -> bool:
-    """Whether the node is settled, and knows the cluster's version. Until then, clients take it for an old release."""
+    """Whether the node is settled, and knows the cluster's version."""
     return reply is not None and is_settled(reply) and reply.state_version > 0
 
 

@@ -17,7 +17,6 @@ from raftkv.doctor.certificates import (
     ask_members,
     is_issued_by,
     recent_clients,
-    reported_by,
 )
 from raftkv.doctor.diagnosis import diagnose, production_report_on
 from raftkv.doctor.view import look
@@ -136,9 +135,6 @@ def test_member_that_lacks_a_list_of_the_folder_is_named(site):
     (site.admin / "peer-crl.pem").write_bytes(site.authority.revocation_list())
     [finding] = site.findings()
     assert finding.startswith(f"notice revocation_list: member 1 ({site.address}) was started without PEER_TLS_CRL")
-    (view := look(site.root)).newest.reply.ClearField("certificates")  # as 1.3.0 responds
-    assert ["too old" in each.problem for each in check_certificates(view)] == [True]
-    assert "too old" in reported_by(view.newest).error
 
 
 def test_production_names_the_profiles_that_are_locked_out(site):

@@ -175,7 +175,7 @@ def unstarted_cluster(request, tmp_path):
             authority, name = Authority(tmp_path, "members"), "member.raftkv"
             member, cluster.ca = authority.issue("member", names=(*LOCAL, name)), authority.ca
             files = {"TLS_CERT": member.cert, "TLS_KEY": member.key, "TLS_CA": authority.ca}
-            cluster.configure(files | {"PEER_TLS_NAME": name})
+            cluster.configure(files | {"PEER_TLS_NAME": name, "CLIENT_CERTS": "optional"})
         yield cluster
 
 

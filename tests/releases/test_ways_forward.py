@@ -61,8 +61,8 @@ def test_older_cluster_arrives_with_all_its_data(release, is_rolling, tmp_path):
                     restarts += 1
                     use_library(older, cluster, f"assert client.incr('restarts') == {restarts}")
         else:
-            cluster.stop()
             for node in cluster.nodes:
+                node.stop()
                 node.source = ROOT
             cluster.start()
 

@@ -268,7 +268,7 @@ class StreamRequests(NativeRequests):
         return True
 
     def _respond_with_keys(self, id: int, count: int, refused: Refusals, found: Found) -> None:
-        # A cut response makes `get_many` of 1.7.0 read each key by itself, so cut only if memory is short.
+        # A cut response makes `get_many` read the keys again in steps, so cut only if memory is short.
         max_bytes = self.context.limits.max_read_bytes
         if found.size > max_bytes and found.size * _MEMORY_PER_BYTE > self.context.response_budget.largest_response:
             found = found.first(max_bytes)

@@ -30,8 +30,7 @@ from raftkv.server.access.callers import Caller
 _UNCHECKED: Final = Result(Status.FAILED, errors.USER_EMPTY.number)
 """The result of a write that was not applied because authentication has been enabled since it was proposed."""
 _NOT_APPLIED: Final = Result(Status.SESSION_UNKNOWN)
-"""The client gets this result in place of `_UNCHECKED`, so that it sends the write again in a new session. Clients of
-earlier versions take FAILED for a success, except in responses to requests of etcd's API."""
+"""The client gets this result in place of `_UNCHECKED`, so that it sends the write again in a new session."""
 _OUTDATED: Final = Result(Status.FAILED, errors.OLD_AUTH_REVISION.number)
 """The result of a write if rights have changed since it was checked, or if the keys of the lease to revoke have
 changed."""

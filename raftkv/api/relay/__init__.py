@@ -1,6 +1,6 @@
 """Carries the calls of clients that can't reach the leader: follower.py passes them on, and leader.py receives them.
 
 A relay does not decode the client's messages. So the session stays the client's, and a retry by another route is
-applied once. Members relay calls through an RPC of its own, Relay. With any other RPC, a leader of 1.2.0 would take the
-client for the member that relays, and give it that member's rights.
+applied once. Members relay calls through an RPC of its own, Relay, so that the leader never takes the client for the
+member that relays, and gives it none of that member's rights.
 """

@@ -14,8 +14,7 @@ from raftkv.client.internal import add_new_member
 def add_member(client: Client, word: bytes) -> str:
     id, address = _id_and_address("ADD", word)
     try:
-        # If the id is already a member's, the leader decides whether ADD moves that member or is only repeated. The
-        # client cannot tell, since a leader of 1.4.0 lists only the client addresses.
+        # If the id is already a member's, the leader decides whether ADD moves that member or is only repeated.
         add_new_member(client, id, address)
     except NotApplied as error:
         if error.code != "FAILED_PRECONDITION" or _find(client, id) is None:

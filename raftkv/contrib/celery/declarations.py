@@ -18,7 +18,7 @@ def effective_arguments(queue: str, declared: Mapping[str, Any], options: Mappin
             f"the queue {queue!r} has a dead-letter exchange, to which raftkv sends nothing. So that no message is "
             "lost, its messages do not expire, and rejected ones are set aside"
         )
-        # Do not store the messages' time to live, since publishers of 1.2.0 would obey it.
+        # Do not store the messages' time to live, since they must not expire.
         arguments.pop("x-message-ttl", None)
         arguments.pop("x-dead-letter-routing-key", None)
     ignored = [name for name in arguments if name not in _SUPPORTED]

@@ -48,8 +48,7 @@ RESERVED_LEASES: Final = 10_000
 LEASES_PER_USER: Final = 1000
 """The size of a user's reserve, unless a tenth of the limit is less."""
 SHORT_TTL_S: Final = 300
-"""The longest TTL that may use `Reserve.SHORT`. It covers the sessions of etcd's clients (60 s), and the usual leases
-of Celery with the library of 1.3.0."""
+"""The longest TTL that may use `Reserve.SHORT`. It covers the sessions of etcd's clients (60 s)."""
 UNCOUNTED_BYTES: Final = 64 << 10
 """While at most this many bytes of requests wait, a batch is not decoded to count its grants as pending."""
 _RECOUNT_S: Final = 1.0

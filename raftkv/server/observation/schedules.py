@@ -115,7 +115,7 @@ def describe_schedule(machine: StateMachine, name: bytes, now: float) -> wire.Sc
     # While the writer holds the lock and is not late, a later claim is its own, and the record will follow.
     is_stale = has_later_run(name, record, claims) and (is_late or not writer_holds)
     if ticket is not None and not writer_holds:
-        # The holder writes no record, as in 1.8.0. Its claims may have expired during a long run, and beat has none.
+        # The holder has written no record. Its claims may have expired during a long run, and beat has none.
         is_stale |= record.kind == BEAT or (is_late and kind_of_lock(machine, ticket) is LockKind.SCHEDULE)
     if is_stale:
         schedule.state = UNKNOWN

@@ -14,8 +14,7 @@ from raftkv.api.native.replies import reply_with_results
 from raftkv.client.pipeline.calls import CALL, CANCELLED, GET, KEYS, PENDING, LoneCall, PendingCall
 from raftkv.client.pipeline.session import MAX_BYTES, MAX_METHODS, MIN_BYTES, ClientSession
 from raftkv.protocol import errors
-from raftkv.protocol.operations import Code, Result, Status, decode_batch
-from raftkv.protocol.versions import TOO_OLD
+from raftkv.protocol.operations import OUTDATED, Code, Result, Status, decode_batch
 from raftkv.raft.types import EntryKind
 from raftkv.rpc import StatusCode
 from raftkv.wire.raft_pb2 import ClientReply, ClientRequest
@@ -647,7 +646,7 @@ def test_leader_that_does_not_know_an_operation_is_refused_with_advice(net):
     net.send()
     net.refuse("INVALID_ARGUMENT", "the code of operation 1 of the batch is unknown")
     assert (type(call.outcome), call.outcome.code) == (NotApplied, "FAILED_PRECONDITION")
-    assert TOO_OLD in str(call.outcome)
+    assert OUTDATED in str(call.outcome)
 
 
 @pytest.mark.parametrize(("bytes_per_s", "round_trip_s"), [(32_000, 0.1), (125_000, 1.0), (1e9, 2.0)])

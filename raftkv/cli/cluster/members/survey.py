@@ -130,7 +130,7 @@ def _reason(address: str, error: RpcError) -> str:
     if UNKNOWN_HOST in error.details:
         return "this port is for members; give the node's address for clients"
     if error.code is StatusCode.UNIMPLEMENTED:
-        return "not the clients' port of a node, or its version is too old"
+        return "not the clients' port of a node"
     if error.code is StatusCode.FAILED_PRECONDITION:
         return error.details
     return reason + "; check the profile, and that this is a client port of the profile's cluster" * bool(advice)

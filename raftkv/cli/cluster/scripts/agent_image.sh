@@ -6,7 +6,7 @@ report_program() {
     image=$(docker image inspect --format '{{.Id}}' "$wanted" 2>/dev/null) || fact unprepared
     [ "$(inspect node '{{.Image}}')" = "$image" ] || fact changes_program
     if is_running; then
-        # This finds an edit on the machine, and an installation by an install.sh of 1.4.0. Compose 2.18 can tell.
+        # This finds an edit on the machine. Compose 2.18 can tell.
         if ! has_saved_settings && compose --progress plain --dry-run up --detach node 2>&1 | grep -q Recreate; then
             fact outdated
         fi

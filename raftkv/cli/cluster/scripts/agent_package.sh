@@ -80,7 +80,7 @@ report_program() {
     [ -z "$wanted" ] || [ "$wanted" = "$(linked_package)" ] || fact changes_program
     [ -n "$(running_variables)" ] || return 0
     [ "$(running_package)" = "$(linked_package)" ] || fact changes_program
-    # This finds an edit on the machine, and an installation by an install.sh of 1.4.0.
+    # This finds an edit on the machine.
     if run_unit "$unit_folder/raftkv.service" '' printenv >"$work/variables" 2>/dev/null; then
         [ "$(running_variables | node_variables)" = "$(node_variables <"$work/variables")" ] || fact outdated
     fi
