@@ -19,7 +19,7 @@ from tests.contrib.make_sample import DUE, MINUTE, SAMPLES
 DAY = timedelta(days=1)
 
 
-@pytest.fixture(params=["1.8.0", "1.9.0"])
+@pytest.fixture(params=["1.8.0", "1.9.0", "2.0.0"])
 def sample(request):
     return json.loads((SAMPLES / f"keys-{request.param}.json").read_text())
 
@@ -55,14 +55,19 @@ def test_cron_repeats_no_claimed_run_and_makes_up_a_missed_one(process, client, 
     assert process(late, timezone="Europe/Berlin") == [late]
     [warning] = warnings(caplog)
     assert "skips the missed run of 2027-01-03 03:00:00+01:00;" in warning
-    assert client.get("nightly/.start/tick") == b"%016x%016x" % (int((DUE - MINUTE).timestamp()), late)
+    assert client.get("nightly/.start/tick")[:32] == b"%016x%016x" % (int((DUE - MINUTE).timestamp()), late)
+
+
+@pytest.mark.parametrize("sample", ["1.9.0", "2.0.0"], indirect=True)
+def test_changed_cron_makes_up_no_run(process):  # noqa: F811
+    assert process((DUE + 31 * MINUTE).timestamp(), expression="30 3 * * *", timezone="Europe/Berlin") == []
 
 
 def test_every_waits_until_the_claim_has_expired(client):
     stop = threading.Event()
     assert client.expire("poll/tick", 1)
     revision = client.range().revision
-    client.every("poll", 3600, stop.set, stop=stop)
+    client.every("poll", 60, stop.set, stop=stop)
     assert client.entry("poll/tick").created_revision > revision
 
 
@@ -78,7 +83,7 @@ def test_failed_job_has_its_record(client):
     assert client.queue("mail").failure("welcome") == expected
 
 
-@pytest.mark.parametrize("sample", ["1.9.0"], indirect=True)
+@pytest.mark.parametrize("sample", ["1.9.0", "2.0.0"], indirect=True)
 def test_schedules_have_their_records(client):
     beat, nightly, poll = client.schedules()
     assert (beat.name, beat.kind, beat.timezone, beat.last_run.task) == (

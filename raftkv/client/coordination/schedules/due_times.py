@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from contextlib import suppress
 from datetime import datetime, tzinfo
 from datetime import timezone as fixed_offset
@@ -23,6 +24,9 @@ class DueTimes:
         self.has_seconds = len(self._fields.split()) == 6
         self._zone = _zone_of(timezone)
         self.zone_name = str(self._zone)
+        canonical = " ".join([*self._fields.upper().split(), self.zone_name])
+        self.digest = int(hashlib.sha256(canonical.encode(errors="replace")).hexdigest()[:16], 16)
+        """Identifies the expression and the zone, whatever their spacing and letter case."""
         self._iterate = CronSim
         try:
             self.next_after(now)

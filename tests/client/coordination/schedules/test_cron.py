@@ -6,6 +6,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import datetime
+from functools import partial
 from types import SimpleNamespace
 from uuid import uuid4
 from zoneinfo import ZoneInfo
@@ -145,6 +146,52 @@ def test_changed_schedule_has_missed_nothing(process, last_run, change):
     process(DUE - 3)
     process(DUE + DAY - HOUR, **change)
     assert last_run() is None
+
+
+@pytest.mark.parametrize("change", [{"expression": "0 4 * * *"}, {"timezone": "Etc/GMT+1"}], ids=str)
+@pytest.mark.parametrize("loses", [".schedule", "digest"])
+def test_changed_schedule_runs_only_for_times_after_its_start(process, client, name, caplog, change, loses):
+    assert process(DUE - 3, DUE) == [DUE]
+    if loses == "digest":  # as if a process of 1.10.0 had made the run
+        client.set(f"{name}/.start/tick", client.get(f"{name}/.start/tick")[:32])
+    else:
+        assert client.delete(f"{name}/{loses}")
+    assert process(DUE + HOUR + 60, **change) == []
+    assert process(DUE + HOUR + 120, **change) == []
+    late = DUE + DAY + HOUR + 60
+    assert process(late, **change) == [late]
+    assert warnings(caplog) == []
+
+
+def test_other_spelling_of_an_expression_is_no_change(process):
+    process(DUE - 3, expression="0 3 * * tue")
+    assert process(DUE + 60, expression="0  3 * * TUE", timezone="utc") == [DUE + 60]
+
+
+@pytest.fixture
+def standby(process, monkeypatch):
+    """Like `process`, for one that has called `cron` at the time `since`, and takes over at `time`."""
+
+    def standby(since, time, expression):
+        monkeypatch.setattr(cron, "now", partial(next, iter([since - time]), 0))
+        return process(time, expression=expression)
+
+    return standby
+
+
+def test_changed_schedule_makes_up_a_time_at_which_its_process_stood_by(process, standby):
+    process(DUE - DAY, expression="@yearly")
+    assert standby(DUE - 60, DUE + 60, DAILY) == [DUE + 60]
+
+
+def test_old_and_new_processes_that_take_turns_add_no_run(process, standby):
+    later = "10 3 * * *"
+    process(DUE - 2 * HOUR)
+    assert process(DUE - HOUR, DUE + 600, expression=later) == [DUE + 600]
+    for _ in range(2):
+        assert standby(DUE - 2 * HOUR, DUE + 900, DAILY) == []
+    assert standby(DUE - 2 * HOUR, DUE + DAY + 900, DAILY) == [DUE + DAY + 900]
+    assert standby(DUE - HOUR, DUE + DAY + 960, later) == []
 
 
 def test_run_whose_claim_has_expired_is_not_missed(process, last_run, client, name):

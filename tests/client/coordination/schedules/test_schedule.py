@@ -20,7 +20,8 @@ from raftkv.client.coordination.schedules import schedule
 from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, run, wait_until
 
-DAY = 86400
+HOUR = 3600
+DAY = 24 * HOUR
 
 
 @pytest.fixture
@@ -202,6 +203,62 @@ def test_process_goes_by_its_own_clock_after_a_sleep_if_the_marker_is_its_own(
     monkeypatch.setattr(schedule, "next_change", stop_waiting)
     client.every(name, DAY, run, stop=stop)
     assert len(begun) == runs
+
+
+@pytest.mark.parametrize("length", [None, 32], ids=["marker", "marker of 1.10.0"])
+def test_shorter_interval_does_not_wait_for_the_rest_of_the_old_one(client, name, length):
+    run_until(client, name, DAY, 1, runs := [])
+    client.set(f"{name}/tick", client.get(f"{name}/tick")[:length], ttl=DAY + 1)
+    run_until(client, name, 0.2, 1, runs)
+    assert 0.18 < runs[1] - runs[0] < 60
+
+
+@pytest.mark.parametrize(("interval", "wait"), [(HOUR, 0), (6 * HOUR, HOUR), (2 * DAY, 2 * DAY - 5 * HOUR)])
+def test_changed_interval_counts_from_the_last_run(client, name, monkeypatch, interval, wait):
+    async def advance(_):
+        skipped.append(HOUR / 4)
+
+    run_until(client, name, DAY, 1, [])
+    client.expire(f"{name}/tick", DAY - 5 * HOUR - 1)  # as if five hours had passed
+    now, skipped = schedule.now, []
+    monkeypatch.setattr(schedule, "now", lambda: now() + sum(skipped))
+    monkeypatch.setattr(schedule, "sleep", advance)
+    run_until(client, name, interval, 1, [])
+    assert sum(skipped) == wait
+
+
+def test_longest_interval_runs_and_a_longer_one_is_refused(client, name):
+    with pytest.raises(WrongValue, match="interval must be at most"):
+        client.every(name, 9_999_999_999, pytest.fail)
+    assert client.keys(name) == []
+    run_until(client, name, 9_000_000_000, 1, [])
+    assert client.ttl(f"{name}/tick") == pytest.approx(9e9, abs=600)
+
+
+@pytest.mark.parametrize(("method", "times"), [("every", HOUR), ("cron", "@daily")])
+def test_client_refuses_a_second_schedule_with_the_name_and_other_times(client, name, monkeypatch, method, times):
+    monkeypatch.setattr(schedule, "_HANDOVER_S", 0.01)
+    stop, runs = threading.Event(), []
+    with ThreadPoolExecutor() as threads:
+        first = threads.submit(client.every, name, DAY, lambda: runs.append(1), stop=stop)
+        try:
+            wait_until(lambda: runs, "the first run", 30)
+            with pytest.raises(WrongValue, match=r"already runs the schedule .* as every 86400 s"):
+                getattr(client, method)(name, times, pytest.fail)
+            assert not client.lock(name).acquire(blocking=False)
+        finally:
+            stop.set()
+        assert first.result(30) is None
+
+
+async def test_schedule_may_replace_one_that_has_just_been_cancelled(addresses, name):
+    runs, stop = asyncio.Queue(), asyncio.Event()
+    async with AsyncClient(addresses) as client:
+        task = asyncio.create_task(client.every(name, DAY, lambda: runs.put(None)))
+        await runs.get()
+        task.cancel()
+        await client.every(name, 0.05, stop.set, stop=stop)
+        assert task.cancelled()
 
 
 def test_log_shows_the_next_due_time_at_the_start_and_the_name_as_text(client, name, caplog):

@@ -265,13 +265,15 @@ def test_doctor_says_that_a_run_was_missed(client, name):
         ("cron", YEARLY, "utc", 0),
     ],
 )
-def test_standby_with_other_times_warns_once(client, name, monkeypatch, caplog, method, times, zone, warnings):
+def test_standby_with_other_times_warns_once(
+    addresses, client, name, monkeypatch, caplog, method, times, zone, warnings
+):
     async def compare_times(*arguments):
         await original(*arguments)
         compared.set()
 
     original, compared = schedule.Schedule._compare_times, threading.Event()
-    with running(client.cron, name, YEARLY, print):
+    with Client(addresses) as other, running(other.cron, name, YEARLY, print):
         wait_until(lambda: status(client, name), "the record", 30)
         monkeypatch.setattr(schedule, "_COMPARE_S", 0.01)
         monkeypatch.setattr(schedule.Schedule, "_compare_times", compare_times)
