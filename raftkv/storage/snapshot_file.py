@@ -63,7 +63,7 @@ class SnapshotFile:
         self.name = path
         self.size = size
         self._padded_size = 0
-        """The length of the unfinished file with its padding; 0 if it has none."""
+        """The length to which the unfinished file was padded; 0 while it is small."""
         self.checksum = 0
         """The CRC32C of the bytes written so far."""
         self.is_finished = False
@@ -97,7 +97,8 @@ class SnapshotFile:
             end = self.size + len(data)
             if end > max(self._padded_size, _SYNC_BYTES):
                 self._padded_size = end + _PADDING_BYTES
-                self._file.truncate(self._padded_size)
+                with suppress(OSError):  # a backup may be written to a file system that has no sparse files
+                    self._file.truncate(self._padded_size)
             self._file.write(self.size, data)
             if self.size // _SYNC_BYTES != end // _SYNC_BYTES:
                 waits = self._at_disks_pace or self.size // _MAX_UNSYNCED_BYTES != end // _MAX_UNSYNCED_BYTES
@@ -115,7 +116,7 @@ class SnapshotFile:
 
     def finish(self) -> None:
         with disk_errors(self.name):
-            if self._padded_size:
+            if self._padded_size and self._file.size() > self.size:
                 self._file.truncate(self.size)
             self._file.sync()
             # If the file was deleted meanwhile, fail now. An error in `move_to` would stop the member.

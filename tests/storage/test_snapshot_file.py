@@ -1,5 +1,6 @@
 """How the file of a snapshot is written. Its use is tested in test_interface.py and test_storage.py."""
 
+import errno
 import os
 
 import pytest
@@ -41,6 +42,19 @@ def test_small_snapshot_is_saved_on_a_nearly_full_disk():
     writer = open_storage(MemoryDisk(capacity_bytes=5 << 20)).begin_snapshot()
     write(writer, megabytes=2)
     writer.finish()
+
+
+def test_snapshot_is_written_where_a_file_cannot_be_padded():
+    def refuse_truncation(operation, path):
+        if operation == "truncate":
+            raise OSError(errno.ENOTSUP, "Operation not supported", path)
+
+    disk = MemoryDisk()
+    writer = open_storage(disk).begin_snapshot()
+    disk.before = refuse_truncation
+    write(writer, megabytes=2)
+    writer.finish()
+    assert disk.open(writer.name).size() == writer.size
 
 
 @slow_test
