@@ -436,12 +436,13 @@ def commit_by_quorum(member: Member, leader: Leader) -> None:
         return
     matches = {peer: progress.match_index for peer, progress in leader.progress.items() if progress.is_trusted}
     matches[member.id] = log.durable_index
+    copies = matches
     if leader.durability is _REDUCED:
-        matches = {id: matches[id] for id in durability.with_directories(member, leader, matches)}
-    index = reached_by_quorum(log.configurations.latest.voters, matches)
+        copies = {id: matches[id] for id in durability.with_directories(member, leader, matches)}
+    index = reached_by_quorum(log.configurations.latest.voters, copies)
     # The dissertation does not require the leader's own copy (10.2.1). But recovery, backups and the detection of
     # damage rely on a member having every entry that it has committed.
-    index = min(index, log.durable_index)
+    index = min(index, matches[member.id])
     if index > log.committed_index and log.term(index) == member.hard_state.term:
         begins_to_serve = not member.is_serving
         if leader.durability is _LOST:

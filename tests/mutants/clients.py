@@ -199,7 +199,7 @@ CLIENTS = [
     ),
     Mutant(
         "a caller gets the result of another leader's entry",
-        (Patch(_REPLICA, "Replica._apply", "if term == entry.term:", "if True:"),),
+        (Patch(_REPLICA, "Replica._apply", "if term != entry.term:", "if False:"),),
         ("tests/replica",),
     ),
     Mutant(

@@ -171,7 +171,7 @@ TRANSFERS = [
     ),
     Mutant(
         "a learner accepts TimeoutNow",
-        (Patch(_TRANSFER, "handle_timeout_now", "follows and member.id in member.configuration.voters", "follows"),),
+        (Patch(_TRANSFER, "handle_timeout_now", "follows and member.has_vote", "follows"),),
         _3_10,
     ),
     Mutant(

@@ -282,7 +282,7 @@ def test_keys_are_exported_with_a_login_after_all_directories_were_deleted(make_
 
     backup = command("BACKUP", "file")
     assert backup.status == 1
-    assert "raftkv EXPORT" in backup.stderr
+    assert "raftkv EXPORT" in backup.stdout
     exported = command("EXPORT")
     assert exported.status == 0, exported.stderr
     assert [json.loads(line)["key"] for line in exported.stdout.splitlines()] == ["k", "lasting"]

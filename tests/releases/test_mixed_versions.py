@@ -153,6 +153,6 @@ def test_no_write_is_acknowledged_once_the_new_members_have_lost_their_directori
         with cluster.client(1) as client, pytest.raises(Error):
             client.set("k", "lost")
         with Calls(cluster[OLD].address) as calls:
+            assert calls.KV.Range(key=b"k").kvs[0].value == cluster[NEW].address.encode()
             with pytest.raises(grpc.RpcError):
                 calls.KV.Put(key=b"k", value=b"lost", timeout=1)
-            assert calls.KV.Range(key=b"k").kvs[0].value == cluster[NEW].address.encode()
