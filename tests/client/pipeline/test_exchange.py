@@ -286,12 +286,20 @@ def scripted(cluster):
         yield client
 
 
-@pytest.mark.parametrize("step", [lose_reply, lose_request, doubtful, refuse(grpc.StatusCode.FAILED_PRECONDITION)])
+@pytest.mark.parametrize("step", [lose_reply, lose_request, doubtful])
 def test_failed_attempt_is_repeated_with_its_number(cluster, scripted, step):
     cluster.next_calls(step)
     with leaving_the_exchange():
         assert scripted.compare_and_set("key", "0", "1")
     assert [write.sequence for write in cluster.arrived[-1].batch.operations] == [2]
+
+
+def test_refused_write_is_repeated_in_a_new_session(cluster, scripted):
+    cluster.next_calls(refuse(grpc.StatusCode.FAILED_PRECONDITION))
+    first = cluster.arrived[-1].batch.session
+    with leaving_the_exchange():
+        assert scripted.compare_and_set("key", "0", "1")
+    assert cluster.arrived[-1].batch.session != first
 
 
 def test_refused_read_is_no_missing_key(scripted, patient):
