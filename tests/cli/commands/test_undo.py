@@ -308,14 +308,20 @@ def test_ctrl_c_ends_the_question_even_if_it_interrupts_no_read(node, client, tm
     assert len(client.keys()) == 20
 
 
-def test_deletion_beyond_the_history_says_that_only_a_backup_helps(tmp_path):
+def test_deletion_beyond_the_history_says_that_only_a_backup_helps(tmp_path, caplog):
     with Cluster(tmp_path, 1, {"MAX_HISTORY_BYTES": 4096}, is_forked=True) as node:
         node.start()
-        with node.client() as client:
+        with node.client() as client, caplog.at_level(logging.INFO, "raftkv.client.keys"):
+            for count, value, says in (2, "v", "stays readable"), (2, "v" * 5000, "needs an earlier backup"):
+                fill(client, count, value)
+                caplog.clear()
+                client.delete_prefix("app/")
+                assert says in caplog.text
             fill(client, 100)
         done = run_main(main, *node.addresses, "DELPREFIX", "app/")
         assert (done.status, done.out) == (0, b"100\n")
-        assert re.search(rb"(?s)exceed 4 KiB.*is compacted already", done.errors)
+        assert re.search(rb"(?s)needs an earlier backup.*is compacted already", done.errors)
+        assert b"to undo this" not in done.errors
         done = run_main(main, *node.addresses, "EXPORT", "--revision", revision_in(done))
         assert (done.status, done.out) == (1, b"")
         assert b"use --backup" in done.errors
