@@ -170,8 +170,8 @@ class AsyncQueue(AsyncConsumer[V]):
         """Why `work` has set this job of `failed` aside. Returns None if there is no such job, or no record.
 
         A job has no record if its last worker died, used `take`, or could not write the record because the store was
-        full, or if `CANCEL --force` has set the job aside. The workers of Celery and of Django's tasks write no
-        records. A record is deleted when you retry or discard the job, or after 30 days.
+        full, or if `CANCEL --force` has set the job aside. A Celery worker writes a record only for a task that it does
+        not know or cannot read. A record is deleted when you retry or discard the job, or after 30 days.
         """
         return await read_record(self._store, self._jobs.name, _id_bytes(id))
 
@@ -291,7 +291,7 @@ class Queue(Consumer[AsyncQueue[V], V]):
         """Why `work` has set this job of `failed` aside. Returns None if there is no such job, or no record.
 
         A job has no record if its last worker died, used `take`, or could not write the record because the store was
-        full, or if `CANCEL --force` has set the job aside. The workers of Celery and of Django's tasks write no
-        records. A record is deleted when you retry or discard the job, or after 30 days.
+        full, or if `CANCEL --force` has set the job aside. A Celery worker writes a record only for a task that it does
+        not know or cannot read. A record is deleted when you retry or discard the job, or after 30 days.
         """
         return self._portal.call(self._twin.failure(id))
