@@ -144,7 +144,7 @@ class RaftCluster:
             for name, password in passwords.items():
                 users.add(name, password)
                 users.grant(name, _ROOT if name == _ROOT else _EVERYTHING)
-            users.enable()
+            users.enable(force=True)  # the test may have set LISTEN
         self._set_access(make_access(ca=self.ca, user=_ROOT, password=passwords[_ROOT]))
         with Client(self.addresses, profile=False, ca=self.ca, user=_ROOT, password=passwords[_ROOT]) as client:
             # A follower serves clients without a user until it has applied the last of these changes.
