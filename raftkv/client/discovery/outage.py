@@ -3,6 +3,7 @@
 A restored cluster has a new id, and a client refuses any cluster but its first one: a stray node at a member's address
 must not get its writes. So a waiting call lets the client start over only if no member of its cluster responds, and
 another cluster has taken most of their addresses, and that cluster was made from the data of the client's.
+Watches and mirrors follow that cluster without their client (watches/restored.py).
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ class Outage:
     def __init__(self, cluster: Cluster, start_over: Callable[[], None]) -> None:
         self.start_over = start_over
         self._cluster = cluster
-        self._is_logged = self._is_restored = False
+        self._is_logged = self._has_logged_restore = False
 
     async def outlast(self, call: Callable[[], Awaitable[T]]) -> T:
         """Repeat an idempotent call until it succeeds, or fails with an error that is not transient."""
@@ -51,12 +52,16 @@ class Outage:
                 self.end()
                 return result
 
-    async def pause(self, error: Error, backoff: Backoff) -> None:
-        """Wait before the next attempt, or raise the error if it is not transient."""
+    async def pause(self, error: Error, backoff: Backoff, on_restore: Callable[[], None] | None = None) -> None:
+        """Wait before the next attempt, or raise the error if it is not transient. After a restore, the client starts
+        over, unless there is an `on_restore` to call instead."""
         if not self.is_transient(error):
             raise error
         self.begin(error)
-        self.follow_restore()
+        if on_restore is None:
+            self.follow_restore()
+        elif self.is_restored():
+            on_restore()
         self._cluster.search.log.add("retrying a waiting call after %s", error.code)
         await sleep(backoff.next_seconds())
 
@@ -65,18 +70,24 @@ class Outage:
         is_transient = is_transient or (error.code == "UNAUTHENTICATED" and self._cluster.access.awaits_password_file)
         return is_transient and self._cluster.worker.refusal() is None
 
-    def follow_restore(self) -> None:
-        """Start over if a restored copy has replaced the client's cluster. Raises NotApplied if a foreign one has."""
+    def is_restored(self) -> bool:
+        """Whether a restored copy has replaced the client's cluster. Raises NotApplied if a foreign one has."""
         members = self._cluster.search.members
         others = [member for member in members if member.failure.kind is Cause.OTHER_CLUSTER and member.other_origin]
         if 2 * len(others) <= len(members) or not all(member.error for member in members):
-            return
+            return False
         if all(member.other_origin != self._cluster.search.origin for member in others):
             text = f"{others[0].address} {OTHER_CLUSTER} now, which is not known to be a restored copy"
             raise NotApplied(f"{text}: to use it, restart this program or create a new client", "FAILED_PRECONDITION")
-        if not self._is_restored:
+        return True
+
+    def follow_restore(self) -> None:
+        """Start over if `is_restored`."""
+        if not self.is_restored():
+            return
+        if not self._has_logged_restore:
             _LOG.warning("raftkv: the cluster was restored from a backup; following the restored one")
-        self._is_restored = True
+        self._has_logged_restore = True
         self.start_over()
 
     def begin(self, error: Error) -> None:
@@ -86,5 +97,5 @@ class Outage:
 
     def end(self) -> None:
         if self._is_logged:
-            self._is_logged = self._is_restored = False
+            self._is_logged = self._has_logged_restore = False
             _LOG.warning("raftkv: goes on: the cluster serves again")

@@ -38,7 +38,7 @@ async def next_change(
     `revision`; a caller whose `signal` tells it of a restore does not need it."""
     hub = hub_of(store, prefers_leader=True)
     if cluster_id not in (0, hub.cluster_id):
-        await hub.revision(key, retry_until_leader=True)  # tells the hub which cluster serves now
+        await hub.revision(key)  # tells the hub which cluster serves now
     watcher = _ChangeWatcher(key, end, revision + 1, only_deletions, signal or Signal())
     watcher.cluster_id = cluster_id
     hub.add(watcher)

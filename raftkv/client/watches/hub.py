@@ -14,7 +14,7 @@ from __future__ import annotations
 import logging
 import math
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from typing import Final
 from weakref import WeakMethod
@@ -30,6 +30,7 @@ from raftkv.client.runtime.background import poll
 from raftkv.client.runtime.clock import now
 from raftkv.client.runtime.tasks import Signal, Task, current_scheduler, sleep, spawn
 from raftkv.client.store import RemoteStore
+from raftkv.client.watches.restored import store_for_restored
 from raftkv.client.watches.stream import MemberStream, StreamEnded, race_streams
 from raftkv.protocol.key_ranges import describe_keys, quoted
 from raftkv.protocol.operations import DENIED
@@ -124,6 +125,7 @@ class RemoteWatchHub:
         """`prefers_leader`: use the leader if possible, because it applies changes first. By default any member is
         used, so that the leader does not have to serve thousands of watches."""
         self._store = store
+        """That of the client, until the hub follows a restored cluster."""
         self._prefers_leader = prefers_leader
         self._scheduler = current_scheduler()
         self._watchers: dict[int, RemoteWatcher] = {}
@@ -164,9 +166,9 @@ class RemoteWatchHub:
 
     async def read(self, request: rpc.RangeRequest, retry_until_leader: bool = False) -> rpc.RangeResponse:
         """Read keys. `retry_until_leader`: repeat the read until there is a leader. Raises NotApplied."""
-        outage = self._store.outage
         if retry_until_leader:
-            return await outage.outlast(lambda: self.read(request))
+            return await self._outlast(lambda: self.read(request))
+        outage = self._store.outage
         try:
             response = await self._store.range_for_watch(request)
         except NotApplied as error:
@@ -196,7 +198,23 @@ class RemoteWatchHub:
                     raise
             return await read_in_pages(self.read, request, math.inf if retry_until_leader else self.timeout)
 
-        return await (self._store.outage.outlast(attempt) if retry_until_leader else attempt())
+        return await (self._outlast(attempt) if retry_until_leader else attempt())
+
+    async def _outlast(self, read: Callable[[], Awaitable[rpc.RangeResponse]]) -> rpc.RangeResponse:
+        """Like `Outage.outlast`, but never switch the client to a restored cluster."""
+        backoff = Backoff()
+        while True:
+            try:
+                response = await read()
+            except Error as error:
+                await self._store.outage.pause(error, backoff, self._follow_restore)
+            else:
+                self._store.outage.end()
+                return response
+
+    def _follow_restore(self) -> None:
+        if not self._prefers_leader:  # else the watches are those of locks and schedules, and stay with the client
+            self._store = store_for_restored(self._store)
 
     async def revision(self, key: bytes, retry_until_leader: bool = False) -> int:
         """Return the cluster's current revision, which includes all changes acknowledged before. `key` is one that the
@@ -269,10 +287,10 @@ class RemoteWatchHub:
         try:
             if not self.cluster_id:
                 await self._check_login()
-            search = self._store.cluster.search
             tried: set[str] = set()
             pauses = Backoff()
             while self._watchers:
+                search = self._store.cluster.search
                 is_retry = bool(tried)
                 of_leader = self._prefers_leader or any(watcher.needs_leader for watcher in self._watchers.values())
                 address = watch_address(search.members, search.leader, tried, of_leader=of_leader)

@@ -1,13 +1,16 @@
 """A watch or a mirror is current, or says that it is not."""
 
+import asyncio
 import shutil
 import subprocess
 import sys
 
 import pytest
 
-from raftkv import NotApplied
+from raftkv import AsyncClient, Client, NotApplied
+from raftkv.client.pipeline import driver
 from raftkv.client.watches import hub
+from tests.client.coordination.holds.test_outages import restore
 from tests.client.timeouts import timeout_of, times_out
 from tests.client.watches.compaction import compact
 from tests.support.long_tests import slow_test
@@ -68,9 +71,49 @@ def test_restore_from_a_backup_ends_only_watches_without_state(lone, tmp_path):
         with pytest.raises(NotApplied, match="from a backup"):
             watch.next(60)
         wait_until(lambda: mirror["k"] == b"saved", "the mirror has the restored value")
-        with timeout_of(client):
-            client.set("k", "new")
+        with lone.client(timeout=30) as new:
+            new.set("k", "new")
         assert [with_state.next(60).value for _ in range(5)] == [None, b"rolled back", None, b"saved", b"new"]
+
+
+@slow_test
+@pytest.mark.parametrize("timeout", [1, None])
+def test_mirror_follows_each_restore_without_its_client(lone, tmp_path, monkeypatch, timeout):
+    monkeypatch.setattr(driver, "_OUTAGE_S", 1.0)
+    threads = set(sys._current_frames())
+    with Client(lone.addresses, timeout) as client:
+        with timeout_of(client):
+            client.backup(tmp_path / "backup")
+            mirror = client.mirror("k")
+        for value in b"first", b"second":
+            restore(lone.nodes[0], tmp_path / "backup")
+            with lone.client(timeout=30) as new:
+                new.set("k", value)
+            wait_until(lambda value=value: mirror.get("k") == value, "the mirror follows", 60)
+            with pytest.raises(NotApplied, match="another cluster"):
+                client.set_if_absent("seen", "again")
+    wait_until(lambda: set(sys._current_frames()) <= threads, "the client's threads have ended", 30)
+
+
+@slow_test
+async def test_mirror_for_asyncio_follows_a_restore_without_its_client(lone, tmp_path):
+    with lone.client(timeout=30) as root:
+        root.users.add("root", "secret")
+        root.users.enable()
+    login = {"user": "root", "password": "secret"}
+    async with AsyncClient(lone.addresses, 2, **login) as client:
+        with timeout_of(client):
+            await client.backup(tmp_path / "backup")
+            await client.set("k", "rolled back")
+            mirror = await client.mirror("k")
+            await client.lock("held", 600).acquire()  # the client watches its key too
+        await asyncio.to_thread(restore, lone.nodes[0], tmp_path / "backup")
+        await asyncio.to_thread(wait_until, lambda: not mirror, "the mirror follows", 60)
+        async with AsyncClient(lone.addresses, 30, **login) as new:
+            await new.set("k", "new")
+        await asyncio.to_thread(wait_until, lambda: mirror.get("k") == b"new", "the mirror stays current", 60)
+        with pytest.raises(NotApplied, match="another cluster"):
+            await client.set_if_absent("seen", "again")
 
 
 def test_older_copy_of_the_data_ends_watches(lone, tmp_path):
