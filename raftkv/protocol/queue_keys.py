@@ -11,7 +11,8 @@ A priority other than 0 is a decimal number at `<name>/.taken/.priority/<id>`, w
 counts only if it is not older than the job. A job that expires has a time to live on its keys until it is first taken.
 
 A worker may record why a job was set aside at `<name>/.taken/.failed/<id>`. The state machine takes that for the hold
-of a job that does not exist, since no id has the segment `.failed`, and so ignores it.
+of a job that does not exist, since no id has the segment `.failed`, and so ignores it. The same applies to the marker
+`<name>/.taken/.taken/<id>`, by which workers count how often they have died during a job.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from typing import Final, NamedTuple
 JOBS, TAKEN, FAILED = b"/.jobs/", b"/.taken/", b"/.failed/"
 PRIORITY: Final = TAKEN + b".priority/"
 FAILURE_RECORDS: Final = TAKEN + b".failed/"
+CRASH_MARKERS: Final = TAKEN + b".taken/"
 MAX_PRIORITY: Final = 255
 """The highest priority of a job. The lowest is the negative of this."""
 MAX_GROUP: Final = 1000

@@ -1,4 +1,4 @@
-"""What killed workers and leaders cost a queue whose workers prefetch: no job, and a bounded number of repetitions."""
+"""What killed workers and leaders cost a queue: no job, and a bounded number of repetitions."""
 
 import os
 import random
@@ -29,16 +29,33 @@ runs = os.open(sys.argv[1], os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 queue = Client(sys.argv[4:]).queue("jobs", ttl=int(sys.argv[3]), max_attempts=int(sys.argv[2]) or None)
 queue.work(handle, prefetch={PREFETCH}, through_outages=True)
 """
+WORKER_WITH_LOOPS = r"""
+import asyncio, os, sys
+from raftkv import AsyncClient
+
+async def handle(job):
+    os.write(runs, b"%d\n" % job.value)
+    if job.value < 0:
+        os.kill(os.getpid(), 9)
+    await asyncio.sleep(0.3)
+
+async def main():
+    queue = AsyncClient(sys.argv[4:]).queue("jobs", ttl=int(sys.argv[3]), max_attempts=int(sys.argv[2]))
+    await asyncio.gather(*(queue.work(handle) for _ in range(10)))
+
+runs = os.open(sys.argv[1], os.O_WRONLY | os.O_APPEND | os.O_CREAT)
+asyncio.run(main())
+"""
 
 
 class Workers(ExitStack):
     """Worker processes that are replaced when they end."""
 
-    def __init__(self, nodes, directory, count, max_attempts, ttl):
+    def __init__(self, nodes, directory, count, max_attempts, ttl, program=WORKER):
         super().__init__()
         self._file = directory / "runs"
         self._file.touch()
-        self._command = [sys.executable, "-c", WORKER, self._file, str(max_attempts), str(ttl), *nodes.addresses]
+        self._command = [sys.executable, "-c", program, self._file, str(max_attempts), str(ttl), *nodes.addresses]
         self.processes = [self._start() for _ in range(count)]
 
     def _start(self):
@@ -92,3 +109,15 @@ def test_job_that_kills_its_workers_is_the_only_one_to_fail(tmp_path, max_attemp
             assert sorted(queue.failed.values()) == [-2, -1]
     assert sorted(runs) == sorted(values)
     assert all(number <= (max_attempts if value < 0 else min(2, max_attempts)) for value, number in runs.items())
+
+
+@pytest.mark.parametrize("max_attempts", [2, 3, 5])
+def test_job_that_kills_its_process_does_not_use_up_the_attempts_of_other_loops(tmp_path, max_attempts):
+    values = [-1, *range(3), -2, *range(3, 6)]
+    with Cluster(tmp_path, 1) as nodes:
+        nodes.start()
+        with Client(nodes.addresses, timeout=60) as client:
+            queue = fill(client, values)
+            with Workers(nodes, tmp_path, 1, max_attempts, ttl=2, program=WORKER_WITH_LOOPS) as workers:
+                wait_until(lambda: workers.runs() and not queue.count(), "the queue is empty", 120)
+            assert sorted(queue.failed.values()) == [-2, -1]

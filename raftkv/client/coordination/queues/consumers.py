@@ -140,6 +140,10 @@ class Consumer(Blocking[A], Generic[A, V]):
         `work` returns the job, which has used an attempt. It then passes the exception on, even if the handler's
         cleanup fails.
 
+        A job whose worker has died in two attempts in a row, or just before its last attempt, runs alone. The process's
+        other loops get 30 seconds to finish their jobs, and then pause for up to 30 seconds. No two such jobs ever run
+        in one process at once. A cancellation or an interrupt of the handler counts as a death.
+
         While jobs are waiting, one request acknowledges a job and takes the next. If the loop ends after it has taken a
         job but before it has called the handler, the job returns without using an attempt, provided that the cluster is
         reachable.

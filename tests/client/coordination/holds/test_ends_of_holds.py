@@ -14,7 +14,7 @@ import pytest
 from raftkv import AsyncClient, NotApplied, NotHeld, OutcomeUnknown, Put
 from raftkv.client.coordination.holds import leases
 from raftkv.protocol.operations import Code
-from tests.client.coordination.holds.test_outages import lone  # noqa: F401
+from tests.client.coordination.holds.test_outages import lone, restore  # noqa: F401
 from tests.client.timeouts import timeout_of
 from tests.support.interrupts import Interrupted, at_line, interrupt
 from tests.support.long_tests import LONG, slow_test, slow_variants
@@ -114,13 +114,33 @@ async def test_writes_that_wait_for_the_cluster_are_not_sent_after_the_loss(lone
         await client.queue("queue").put("job")
         job, lock = await client.queue("queue", ttl=600).take(), await client.lock("lock", 600).__aenter__()
         lone.nodes[0].kill()
-        writes = lock.set("key", ""), client.transaction(when=lock, then=Put("key", "")), job.ack()
+        writes = lock.set("key", ""), client.transaction(when=lock, then=Put("key", "")), job.set("key", "")
         outcomes = asyncio.gather(*writes, return_exceptions=True)
         await asyncio.sleep(0)
         let_leases_run_out(monkeypatch)
         await asyncio.to_thread(lone.nodes[0].start)
         assert {*map(type, await outcomes)} <= {NotHeld, OutcomeUnknown}
         assert (await client.get("key"), await client.queue("queue").count()) == (None, 1)
+
+
+@slow_test
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_late_acknowledgement_goes_only_to_the_same_cluster(lone, tmp_path, monkeypatch, is_restored):  # noqa: F811
+    with lone.client(timeout=1) as client:
+        with timeout_of(client):
+            job = hold(client, "job", "queue")
+            client.backup(tmp_path / "backup")
+        lone.nodes[0].kill()
+        with pytest.raises(OutcomeUnknown, match="repeats the acknowledgement"), job:
+            pass
+        let_leases_run_out(monkeypatch)
+        if is_restored:
+            restore(lone.nodes[0], tmp_path / "backup")
+            assert client.queue("queue", ttl=600).take().attempts == 2
+        else:
+            lone.nodes[0].start()
+            with timeout_of(client):
+                wait_until(lambda: not client.queue("queue").count(), "the job is acknowledged", 60)
 
 
 @pytest.mark.usefixtures("no_exchanges")

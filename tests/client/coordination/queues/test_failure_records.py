@@ -10,7 +10,7 @@ from uuid import uuid4
 import pytest
 
 from raftkv import AsyncClient, NotApplied
-from raftkv.client.coordination.queues import work_loop
+from raftkv.client.coordination.queues import jobs, work_loop
 from raftkv.client.coordination.queues.cancellation import discard_jobs
 from raftkv.client.internal import run_on_store
 
@@ -55,10 +55,10 @@ def test_record_has_the_time_the_process_and_the_exception(client, name, queue):
 
 
 def test_only_the_last_attempt_is_recorded_and_each_log_record_has_fields(client, name, monkeypatch, caplog):
-    monkeypatch.setattr(work_loop, "_RETRY_DELAYS_S", (0,))
+    monkeypatch.setattr(jobs, "_RETRY_DELAYS_S", (0,))
     queue = client.queue(name, max_attempts=2)
     fail(queue, ValueError("first"))
-    assert client.keys(f"{name}/.taken/") == []
+    assert client.keys(f"{name}/.taken/.failed/") == []
     fail(queue, KeyError("second"), worker=client.queue_group([f"{name}-other", name], max_attempts=2))
     assert (queue.failure("7").exception, queue.failure("7").attempts) == ("KeyError", 2)
     records = [each for each in caplog.records if each.name.endswith(".queues")]

@@ -83,6 +83,27 @@ def test_exception_returns_the_job_to_its_place(client, name):
     assert queue.count() == 1
 
 
+@pytest.mark.parametrize(("error", "delay"), [(ValueError, 8), (SystemExit, None), (asyncio.CancelledError, None)])
+async def test_block_that_fails_on_a_later_attempt_delays_its_job_unless_it_is_interrupted(
+    addresses, client, name, error, delay
+):
+    queue = client.queue(name)
+    ids = [queue.put(number) for number in range(2)]
+    for _ in range(3):
+        for job in queue.take(), queue.take():
+            job.release()
+    async with AsyncClient(addresses) as own:
+        blocking, job = queue.take(), await own.queue(name).take()
+        with pytest.raises(error), blocking:
+            raise error
+        with pytest.raises(error):
+            async with job:
+                raise error
+    wait_until(lambda: not queue.stats().running, "the jobs have returned")
+    for id in ids:
+        assert client.ttl(f"{name}/.taken/{id}") in ([None] if delay is None else range(delay // 2, delay + 2))
+
+
 def test_job_that_cannot_be_decoded_can_be_removed(client, name):
     client.queue(name, "text").put("{")
     job = client.queue(name).take()
@@ -158,7 +179,7 @@ def test_function_runs_elsewhere_after_a_death_or_an_exception(addresses, client
     assert [client.run_once(name, print), client.run_once(name, print)] == [True, False]
 
 
-@pytest.mark.parametrize("code", ["UNAVAILABLE", "ABORTED", "RESOURCE_EXHAUSTED", "NOT_FOUND"])
+@pytest.mark.parametrize("code", ["UNAVAILABLE", "ABORTED", "RESOURCE_EXHAUSTED"])
 @pytest.mark.parametrize("kind", [NotApplied, OutcomeUnknown])
 @slow_variants
 def test_completion_is_recorded_once_the_cluster_is_back(client, name, monkeypatch, kind, code):

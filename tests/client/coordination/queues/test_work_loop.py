@@ -9,7 +9,8 @@ from uuid import uuid4
 import pytest
 
 from raftkv import AsyncClient, Client, NotApplied, WrongType
-from raftkv.client.coordination.queues import work_loop
+from raftkv.client.coordination.holds import leases
+from raftkv.client.coordination.queues import jobs, work_loop
 from raftkv.client.coordination.queues.jobs import AsyncJob
 from raftkv.client.store import RemoteStore
 from raftkv.protocol.operations import Code
@@ -204,7 +205,7 @@ def test_job_is_not_acknowledged_if_the_handler_returns_unfinished_work(work, qu
 
 @pytest.fixture
 def long_delay(monkeypatch):
-    monkeypatch.setattr(work_loop, "_RETRY_DELAYS_S", (600,))
+    monkeypatch.setattr(jobs, "_RETRY_DELAYS_S", (600,))
 
 
 def test_failure_in_a_with_block_is_delayed_too(queue, long_delay):
@@ -426,3 +427,38 @@ def test_loop_outlasts_an_outage_and_acknowledges_the_finished_job(tmp_path, cap
             loop.result(60)
             assert sorted(handler.seen) == [(0, 1), (1, 1), (2, 1)]
             wait_until(lambda: not queue.count(), "all jobs are acknowledged")
+
+
+@slow_test
+@pytest.mark.parametrize("is_in_time", [True, False])
+def test_job_is_acknowledged_after_its_lease_has_run_out_only_if_it_was_finished_before(
+    tmp_path, monkeypatch, caplog, is_in_time
+):
+    def handle(job):
+        if job.attempts == 1:
+            nodes.nodes[0].kill()
+            if not is_in_time:
+                run_out()
+                assert job.lost.is_set()
+
+    def run_out():
+        now = leases.now
+        monkeypatch.setattr(leases, "now", lambda: now() + 600)
+
+    async def run_out_first(store, finished, new):
+        if finished and len(handler.seen) == 1:
+            run_out()
+        return await jobs.ack_and_take(store, finished, new)
+
+    handler = Handler(None, handle)
+    monkeypatch.setattr(work_loop, "ack_and_take", run_out_first)
+    with Cluster(tmp_path, 1, is_forked=True) as nodes, ThreadPoolExecutor() as threads, ExitStack() as stack:
+        nodes.start()
+        with nodes.client(timeout=30) as other, nodes.client(timeout=1) as client:
+            stack.callback(handler.stop.set)
+            queue = filled(other, "jobs", 1)
+            threads.submit(client.queue("jobs", ttl=600).work, handler, stop=handler.stop)
+            wait_until(lambda: "is done, but may run again" in caplog.text, "the acknowledgement has failed", 60)
+            nodes.start()
+            wait_until(lambda: not queue.count(), "the job is acknowledged", 60)
+    assert handler.seen == ([(0, 1)] if is_in_time else [(0, 1), (0, 2)])

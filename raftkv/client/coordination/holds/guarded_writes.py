@@ -1,0 +1,73 @@
+"""Sends the transactions that have a lock, an election or a job as a condition.
+
+A backlog may fill the store or a quota, and drains only if its workers can store their results. So the writes that a
+job guards use the reserve (state/quotas/admission.py). If that is used up too, they wait for space: failing the job
+would repeat its handler, and finally set a healthy job aside.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from raftkv.client.arguments import Seconds
+from raftkv.client.errors import NOT_DONE, NotApplied, NotHeld
+from raftkv.client.failures import FailureKind, exceeded_quota
+from raftkv.client.keys.transactions import puts_in
+from raftkv.client.store import RemoteStore
+from raftkv.wire.etcd import rpc_pb2 as rpc
+
+if TYPE_CHECKING:
+    from raftkv.client.coordination.holds.tickets import Ticket
+
+_LOG: Final = logging.getLogger("raftkv.client.coordination.queues")
+_FIRST_PAUSE_S: Final = 0.1
+_LONGEST_PAUSE_S: Final = 3.0
+"""The pause between two attempts doubles up to this time, since each attempt is an entry of the log."""
+
+
+async def transact_guarded(
+    store: RemoteStore,
+    tickets: Sequence[Ticket],
+    request: rpc.TxnRequest,
+    timed: Sequence[tuple[rpc.PutRequest, Seconds]] = (),
+) -> rpc.TxnResponse:
+    """Like `RemoteStore.transact_with_ttls`, but raises NotHeld if a ticket is lost before the request is sent."""
+    is_void: Callable[[], bool] | None = partial(_is_any_void, tickets) if tickets else None
+    if not (jobs := [ticket for ticket in tickets if ticket.waits_for_space]):
+        return await store.transact_with_ttls(request, timed, None, is_void)
+    request.reserve = request.reserve or 1
+    pause = _FIRST_PAUSE_S
+    while True:
+        try:
+            return await store.transact_with_ttls(request, timed, None, is_void)
+        except NotApplied as refusal:
+            is_full = refusal.code == "RESOURCE_EXHAUSTED" and refusal._kind is FailureKind.NO_SPACE
+            if not is_full or _can_never_fit(store, request, refusal):
+                raise
+            if pause == _FIRST_PAUSE_S:
+                _LOG.warning("raftkv: a worker keeps its job, and waits for space: %s", refusal._reason)
+            if not await jobs[0].pause_for_space(pause):
+                raise
+        if _is_any_void(tickets):
+            raise NotHeld._because("lost while the write waited for space", NOT_DONE, "FAILED_PRECONDITION")
+        pause = min(2 * pause, _LONGEST_PAUSE_S)
+        for put, _ in timed:
+            put.lease = 0  # the refused attempt has revoked it
+
+
+def _is_any_void(tickets: Sequence[Ticket]) -> bool:
+    return any(ticket.is_void() for ticket in tickets)
+
+
+def _can_never_fit(store: RemoteStore, request: rpc.TxnRequest, refusal: NotApplied) -> bool:
+    """Whether the transaction alone is larger than the quota or the store that has refused it."""
+    status = leader.status if (leader := store.cluster.search.leader) else None
+    prefix, limit = exceeded_quota(str(refusal)) or (b"", status.quota_bytes if status else 0)
+    sizes = [
+        sum(len(put.key) + len(put.value) for put in puts_in(branch) if put.key.startswith(prefix))
+        for branch in (request.success, request.failure)
+    ]
+    return 0 < limit < max(sizes)
