@@ -17,12 +17,10 @@ from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 
-from tests.support.releases import ROOT, program_of
+from tests.support.releases import LAST_RELEASE, ROOT, program_of
 
 HERE = Path(__file__).parent
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "raftkv/hosts"
-BEFORE_MACHINE_SCRIPT = "e4a27862ec15"
-"""1.3.0, which has neither raftkv-machine nor `raftkv-node --check`."""
 APT = "apt-get", "-qq", "-o", "DPkg::Lock::Timeout=600"
 _HOSTS_PYTHON = "3.13"
 _TOOLS = {"mmdebstrap": "mmdebstrap", "systemd-nspawn": "systemd-container", "ip": "iproute2", "ssh": "openssh-client"}
@@ -113,7 +111,7 @@ def this_tree():
 
 
 @cache
-def release(commit=BEFORE_MACHINE_SCRIPT):
+def release(commit=LAST_RELEASE):
     return _program(commit, lambda source: program_of(commit, source))
 
 

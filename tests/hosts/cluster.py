@@ -51,7 +51,7 @@ class Cluster:
         return host.boot(program, flags)
 
     def prepare(self, size=3, is_old=False, program=None):
-        """Boot the machines, and write the folder. `is_old`: all is done by 1.3.0."""
+        """Boot the machines, and write the folder. `is_old`: all is done by the last release."""
         program = release() if is_old else program
         for number in range(1, size + 1):
             self.boot(number, program)

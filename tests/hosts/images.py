@@ -8,15 +8,10 @@ import shutil
 
 from tests.hosts.cache import cached, execute, release, this_tree
 from tests.hosts.hosts import FOR_CONTAINERS, Network
-from tests.support.releases import LAST_RELEASE, RELEASES
 
 IMAGE = "registry.example.com/raftkv:1"
 """That of this tree, by the name that the manual gives it."""
-OLD_IMAGE = "registry.example.com/raftkv:old"
-LAST_IMAGE = "registry.example.com/raftkv:last"
-"""That of the last release."""
-IMAGE_OF_1_6 = "registry.example.com/raftkv:1.6.0"
-"""The manifests of that release need the manual's upgrade steps for Kubernetes."""
+OLD_IMAGE = "registry.example.com/raftkv:1.10.0"
 
 _IMPORT_PYTHON = """
     set -o pipefail; cd /
@@ -64,11 +59,6 @@ def _built(name):
             host.cut_power()
             (host.directory / "docker").rename(place / "docker")
 
-    program = {
-        IMAGE: this_tree,
-        OLD_IMAGE: release,
-        LAST_IMAGE: lambda: release(LAST_RELEASE),
-        IMAGE_OF_1_6: lambda: release(RELEASES["1.6.0"]),
-    }[name]()
+    program = release() if name == OLD_IMAGE else this_tree()
     earlier = None if name == OLD_IMAGE else _built(OLD_IMAGE)
     return cached("image", (name, program, earlier, _IMPORT_PYTHON, _BUILD), build)

@@ -33,9 +33,9 @@ def _first_steps():
 class Kubernetes(Computer):
     """Commands run on the node, which has kubectl and raftkv, and resolves the pods' names."""
 
-    def __init__(self, network, old_image=OLD_IMAGE):
+    def __init__(self, network):
         self.network, host = network, network.host(1)
-        for number, name in enumerate((old_image, IMAGE)):
+        for number, name in enumerate((OLD_IMAGE, IMAGE)):
             os.link(archive(name), network.share / f"image-{number}.tar")
         shutil.copy(HERE / "kubernetes.sh", network.share)
         tools = f"--bind-ro={cached('kubernetes', _PACKAGES, _fetch_tools)}:/mnt/kubernetes"
@@ -59,7 +59,7 @@ class Kubernetes(Computer):
         self.run(_first_steps(), 600)
 
     def create_released_cluster(self, program, image):
-        """Follow the manual with an earlier release, and stop its forward.sh."""
+        """Follow the manual with the last release, and stop its forward.sh."""
         with zipfile.ZipFile(program.wheel) as wheel:
             wheel.extractall(self.network.share / "released")
         commands = _first_steps().replace(IMAGE, image).replace("&\n", "& trap 'kill $!; wait' EXIT\n")

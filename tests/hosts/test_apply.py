@@ -130,8 +130,8 @@ def are_new(cluster):
 
 
 @only_systemd
-def test_upgrade_from_1_4_0_is_interrupted_at_each_step(cluster):
-    cluster.set_up(program=release(RELEASES["1.4.0"]))
+def test_upgrade_is_interrupted_at_each_step(cluster):
+    cluster.set_up(program=release(LAST_RELEASE))
     gather_wheels(cluster, this_tree())
     with Writer(cluster.network):
         cluster.admin.use(None)
@@ -142,12 +142,28 @@ def test_upgrade_from_1_4_0_is_interrupted_at_each_step(cluster):
 
 
 @only_systemd
-def test_cluster_goes_back_to_1_4_0(cluster):
+def test_cluster_goes_back_to_the_last_release(cluster):
     cluster.set_up()
-    gather_wheels(cluster, release(RELEASES["1.4.0"]))
+    gather_wheels(cluster, release(LAST_RELEASE))
     with Writer(cluster.network):
         follow(cluster, commands("upgrading.md", "Upgrade member by member"))
         assert are_new(cluster) == {False}
+
+
+@only_systemd
+def test_older_cluster_is_upgraded_only_with_all_members_stopped(cluster):
+    cluster.set_up(program=release(RELEASES["1.9.0"]))
+    cluster.call("SET before kept")
+    gather_wheels(cluster, this_tree())
+    cluster.admin.use(None)
+    processes = cluster.processes()
+    assert "runs raftkv 1.9.0" in apply(cluster, "--package wheels", status=1)
+    assert cluster.processes() == processes
+    cluster[1].run("raftkv-machine backup")
+    for host in cluster.hosts:
+        host.run("raftkv-machine stop")
+    follow(cluster, commands("upgrading.md", "Upgrade with all members stopped"))
+    assert (are_new(cluster), cluster.call("GET before").strip()) == ({True}, "kept")
 
 
 @only_systemd

@@ -70,10 +70,9 @@ def start_beside(node, recovered):
     node.run("raftkv init --profile cluster/admin")
 
 
-def test_cluster_of_1_3_0_is_upgraded_under_a_writer(kubernetes):
+def test_cluster_of_the_last_release_is_upgraded_under_a_writer(kubernetes):
     node = kubernetes
     node.create_released_cluster(release(), OLD_IMAGE)
-    node.run("test ! -e cluster/admin/recover")
     with node.writer():
         node.run(f"raftkv setup cluster --image {IMAGE}")
         forward = node.start("cluster/admin/forward.sh", "forward.log")

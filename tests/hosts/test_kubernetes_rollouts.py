@@ -1,4 +1,4 @@
-"""The manual's rollouts in a cluster that 1.6.0 has created, under a real kubelet."""
+"""The manual's rollouts in a cluster that the last release has created, under a real kubelet."""
 
 import json
 import re
@@ -8,11 +8,10 @@ import pytest
 
 from tests.hosts.cache import release
 from tests.hosts.hosts import Network
-from tests.hosts.images import IMAGE, IMAGE_OF_1_6
+from tests.hosts.images import IMAGE, OLD_IMAGE
 from tests.hosts.kubernetes import KUBECTL, ROLLED_OUT, Kubernetes
 from tests.hosts.manual import blocks
 from tests.support.long_tests import long_test
-from tests.support.releases import RELEASES
 
 pytestmark = long_test
 
@@ -23,8 +22,8 @@ NODES = "cluster/kubernetes/nodes.yaml"
 @pytest.fixture(scope="module")
 def kubernetes():
     with Network() as network:
-        node = Kubernetes(network, IMAGE_OF_1_6)
-        node.create_released_cluster(release(RELEASES["1.6.0"]), IMAGE_OF_1_6)
+        node = Kubernetes(network)
+        node.create_released_cluster(release(), OLD_IMAGE)
         yield node
 
 
@@ -45,7 +44,6 @@ def test_upgrade_keeps_the_edits_and_brings_common_env_into_effect(node):
     node.run(rf"sed -i 's/^        env:/&\n        - {{ name: RAFTKV_MAX_WATCHES, value: \"777\" }}/' {NODES}")
     node.run(r"printf 'RAFTKV_LEASES=off\nRAFTKV_MAX_WATCHES=888\nNOTE=$(RAFTKV_LISTEN)$$\n' >cluster/common.env")
     with node.writer():
-        node.run(blocks("upgrading.md", "A cluster in Kubernetes")[0])
         node.run(f"raftkv setup cluster --image {IMAGE}")
         node.run(blocks("kubernetes.md", "Roll out a change")[0], 600)
     assert node.run(f"{KUBECTL} get pods -l app=raftkv -o jsonpath={{..containers[0].image}}").split() == [IMAGE] * 3

@@ -7,11 +7,8 @@ from tests.hosts.manual import commands
 from tests.hosts.test_apply import apply, follow, gather_wheels, set_common, steps_in
 from tests.hosts.writer import Writer
 from tests.support.long_tests import long_test
-from tests.support.releases import RELEASES
 
 pytestmark = [long_test, pytest.mark.parametrize("form", ["systemd"])]
-FIRST_APPLY = RELEASES["1.5.0"]
-"""1.5.0, which named an environment by the bytes of its wheels."""
 REPLACE_PYTHON = "mv /usr/bin/python3.13 ~; ln -sf /opt/python/bin/python3 /usr/bin/python3"
 
 
@@ -23,8 +20,8 @@ def gather_newer_wheels(cluster, program):
     cluster.admin.run(f"mkdir newer; cp {program.wheel} {dependencies(program, '3.14')}/*.whl newer")
 
 
-def test_installation_by_1_5_0_is_recognized_and_rebuilt_only_where_python_is_replaced(cluster):
-    admin, program = cluster.admin, release(FIRST_APPLY)
+def test_installation_by_the_last_release_is_recognized_and_rebuilt_only_where_python_is_replaced(cluster):
+    admin, program = cluster.admin, release()
     for number in 1, 2, 3:
         boot_with_python(cluster, number, "3.14")
     gather_wheels(cluster, program)
@@ -39,7 +36,6 @@ def test_installation_by_1_5_0_is_recognized_and_rebuilt_only_where_python_is_re
     admin.run(f"python -m zipfile -e {wheel} unpacked; python -m zipfile -c {wheel} unpacked/*")
     with Writer(cluster.network):
         apply(cluster, "--package wheels")
-        assert "1.5.0 -> 1.4.0 (downgrade)" in apply(cluster, f"--dry-run --package {release(RELEASES['1.4.0']).wheel}")
 
         cluster[2].run(REPLACE_PYTHON)
         assert "10.0.0.2: the installed raftkv no longer runs" in apply(cluster, status=1)

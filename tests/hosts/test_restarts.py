@@ -30,7 +30,7 @@ def restart_all(cluster):
 
 
 @long_test
-def test_folder_and_program_of_1_3_0_are_upgraded_under_a_writer(cluster):
+def test_folder_and_program_of_the_last_release_are_upgraded_under_a_writer(cluster):
     admin, first = cluster.admin, cluster[1]
     cluster.set_up(is_old=True)
     if cluster.form == "systemd":
@@ -41,13 +41,12 @@ def test_folder_and_program_of_1_3_0_are_upgraded_under_a_writer(cluster):
         inspect = "docker inspect --format '{{.HostConfig.RestartPolicy.Name}}' raftkv-10-0-0-1-node-1"
     admin.run(f"sed -i {edit} cluster/{first}/{name}")
     processes = cluster.processes()
-    with Writer(cluster.network):  # with the library of 1.3.0
+    with Writer(cluster.network):  # with the library of the last release
         admin.use(None)
         admin.run("raftkv setup cluster")
-        for host in cluster.hosts:
-            assert "has no --check" in admin.run(f"{cluster.installation(host)} 2>&1")
+        cluster.install()
         assert cluster.processes() == processes
-        assert "has no --check" in first.run("raftkv-machine restart 2>&1")
+        first.run("raftkv-machine restart")
 
         if cluster.form == "systemd":
             shutil.copy(this_tree().wheel, cluster.network.share)
@@ -56,7 +55,7 @@ def test_folder_and_program_of_1_3_0_are_upgraded_under_a_writer(cluster):
         else:
             admin.run(f"raftkv setup cluster --image {IMAGE}")
             cluster.install()
-        assert "has no --check" not in restart_all(cluster)
+        restart_all(cluster)
     assert first.run(inspect).strip() == shown, "the operator's edit is kept"
     if cluster.form == "compose":
         assert [host.run("docker ps --format {{.Image}}").split() for host in cluster.hosts] == [[IMAGE, IMAGE]] * 3

@@ -6,7 +6,7 @@ import pytest
 import yaml
 
 from tests.hosts.hosts import Network
-from tests.hosts.images import IMAGE, LAST_IMAGE, archive, boot_with_images
+from tests.hosts.images import IMAGE, OLD_IMAGE, archive, boot_with_images
 from tests.hosts.manual import blocks
 from tests.support.long_tests import long_test
 from tests.support.processes import wait_until
@@ -32,7 +32,7 @@ while True:
 @pytest.fixture(scope="module")
 def docker_host():
     with Network() as network:
-        (network.share / "last.tar").hardlink_to(archive(LAST_IMAGE))
+        (network.share / "last.tar").hardlink_to(archive(OLD_IMAGE))
         host = boot_with_images(network.host(1))
         host.run(f"docker tag {IMAGE} raftkv; docker network create own")
         host.run("docker cp --quiet $(docker create raftkv):/opt/raftkv /opt")
@@ -127,9 +127,9 @@ def test_container_becomes_healthy_and_its_files_are_private(host, words, user):
     assert host.run("docker exec raftkv sh -c 'stat -c %u:%a /data/*' | sort -u") == f"{user}:600\n"
 
 
-@pytest.mark.parametrize("images", [(LAST_IMAGE, IMAGE, LAST_IMAGE), (IMAGE, LAST_IMAGE)], ids=["old", "new"])
+@pytest.mark.parametrize("images", [(OLD_IMAGE, IMAGE, OLD_IMAGE), (IMAGE, OLD_IMAGE)], ids=["old", "new"])
 def test_volume_keeps_its_data_with_the_last_release_and_refuses_another_user(host, images):
-    host.run(f"docker inspect {LAST_IMAGE} >/dev/null || docker load -i /mnt/share/last.tar")
+    host.run(f"docker inspect {OLD_IMAGE} >/dev/null || docker load -i /mnt/share/last.tar")
     for number, image in enumerate(images):
         start(host, f"-v data:/data {VARIABLES} {image}")
         host.run(f"seq -f 'SET {number}/%g value' 100 | docker exec -i raftkv raftkv >/dev/null")

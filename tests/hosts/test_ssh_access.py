@@ -7,7 +7,7 @@ from tests.hosts.manual import commands
 from tests.hosts.test_apply import apply, are_new, gather_wheels, set_common
 from tests.hosts.writer import Writer
 from tests.support.long_tests import long_test
-from tests.support.releases import RELEASES
+from tests.support.releases import LAST_RELEASE
 
 pytestmark = [long_test, pytest.mark.parametrize("form", ["systemd"])]
 WITH_FIREWALL = ("--capability=CAP_NET_ADMIN",)
@@ -61,7 +61,7 @@ def test_installation_and_upgrade_through_a_bastion_with_a_sudo_password_and_a_l
     assert not admin.succeeds("timeout 2 bash -c ': </dev/tcp/10.0.0.1/22'")
     admin.run(commands("setup.md", "Start the cluster")[0])
     set_common(cluster)
-    gather_wheels(cluster, release(RELEASES["1.4.0"]))
+    gather_wheels(cluster, release(LAST_RELEASE))
     install, init, *others = commands("setup.md", "Private addresses and bastions")
     assert run(f"{install} --yes --verbose").splitlines()[-1].strip() == init
     for command in init, *others:
@@ -73,7 +73,7 @@ def test_installation_and_upgrade_through_a_bastion_with_a_sudo_password_and_a_l
     on_bastion = " ".join(cluster.network.command("on", 9, "/opt/raftkv/bin/python", "/mnt/share/writing.py"))
     with Writer(cluster.network, "/mnt/share/shop", on_bastion):
         said = run(f"{install} --yes")
-        assert "raftkv 1.4.0 -> " in said
+        assert "raftkv 1.10.0 -> " in said
         assert "(upgrade)" in said
     run("raftkv setup cluster --replace-cas trust --ssh")
     configure_sshd(bastion, "AllowTcpForwarding no")
