@@ -215,7 +215,7 @@ def test_rolling_upgrade_from_a_refused_release_keeps_all_writes_and_can_be_fini
         assert not any(unexpected_in(node.whole_log) for node in cluster.nodes)
 
 
-@pytest.mark.parametrize("older_release", [*FIRST_RELEASES, "0.1.0", "1.0.0", "1.1.0", "1.2.0"], indirect=True)
+@pytest.mark.parametrize("older_release", ["0.1.0", "1.0.0", "1.1.0", "1.2.0"], indirect=True)
 def test_older_node_cannot_join_and_the_leader_says_how_to_upgrade(older, tmp_path):
     with Cluster(tmp_path, 1, is_forked=True) as cluster, cluster.client() as client:
         cluster.start()

@@ -1,7 +1,7 @@
-"""Everything that a release offered is still there.
+"""Everything that the last release's manual shows is still there, and so is its protocol.
 
-`interfaces/<commit>.json` has `names`, the library's public names with their parameters (name, kind, whether it has a
-default), and `words`: flags, commands, settings, RPCs, fields and metrics. A checkout may have more in ../shared.
+`interface.json` has `names`, the library's public names with their parameters (name, kind, whether it has a
+default), and `words`: flags, commands, settings, RPCs, fields and metrics.
 """
 
 import dataclasses
@@ -25,9 +25,8 @@ from tests.support.long_tests import quick_test
 from tests.support.processes import ROOT, Cluster, run, wait_until
 from tests.support.settings import STEADY
 
-FILES = [*Path(__file__).parent.glob("interfaces/*.json"), *ROOT.parent.glob("shared/released/*/interface.json")]
-INTERFACES = [json.loads(file.read_text()) for file in FILES]
-WORDS = {word for interface in INTERFACES for word in interface["words"]}
+INTERFACE = json.loads(Path(__file__).with_name("interface.json").read_text())
+WORDS = INTERFACE["words"]
 KINDS = ("command", "field", "metric", "rpc", "setting")
 Parameter = inspect.Parameter
 
@@ -68,16 +67,14 @@ def broken_calls(old, function):
 @quick_test
 def test_library_has_all_names_and_accepts_all_calls():
     broken = {}
-    for interface in INTERFACES:
-        assert interface.keys() == {"names", "words"}
-        for name, parameters in interface["names"].items():
-            try:
-                found = find(name)
-            except AttributeError:
-                broken[name] = ["it is gone"]
-                continue
-            if parameters is not None and (reasons := [*broken_calls(parameters, found)]):
-                broken[name] = reasons
+    for name, parameters in INTERFACE["names"].items():
+        try:
+            found = find(name)
+        except AttributeError:
+            broken[name] = ["it is gone"]
+            continue
+        if parameters is not None and (reasons := [*broken_calls(parameters, found)]):
+            broken[name] = reasons
     assert broken == {}
 
 

@@ -32,8 +32,7 @@ from raftkv.contrib.celery.calls import Purpose, await_client, call, write
 from raftkv.contrib.eviction import warn_of_eviction
 
 LARGE: Final = "/large"
-"""The suffix of the key for the pointer to a large broadcast. A worker of 1.1.0 would crash if it found a pointer in
-the usual key."""
+"""The suffix of the key for the pointer to a large broadcast."""
 RAW: Final = bytes, bytes
 """The codec of jobs."""
 _UNCLAIMED_S: Final = 3600

@@ -1,4 +1,4 @@
-"""Groups of queues, priorities and expiry. tests/releases repeats `AnyRelease` with nodes of 1.1.0."""
+"""Groups of queues, priorities and expiry."""
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
@@ -31,7 +31,7 @@ def put_in_transaction(client, name, value, **options):
 both_puts = pytest.mark.parametrize("put", [put_alone, put_in_transaction])
 
 
-class AnyRelease:
+class TestGroups:
     @pytest.mark.parametrize(("ordered", "order"), [(False, "ababaa"), (True, "aaaabb")])
     def test_queues_take_turns_or_go_in_order(self, client, ordered, order):
         for name in "baaaab":
@@ -68,7 +68,7 @@ class AnyRelease:
         assert (drain(client.queue("q")), client.keys("q/")) == ("taken", [])
 
 
-class TestThisRelease(AnyRelease):
+class TestPriorities:
     @both_puts
     def test_higher_priority_goes_first_also_in_a_clients_first_call(self, client, addresses, put):
         for value, priority in zip("dcab", (-255, 0, 255, 255), strict=True):
