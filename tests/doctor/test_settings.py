@@ -12,9 +12,10 @@ from raftkv.testing import RaftCluster
 from tests.doctor.test_findings import cluster
 
 
-def differences(*settings):
+def differences(*settings, second_version=""):
     """The third member reports nothing, like one of 1.5.0 with the default numbers."""
     members = cluster()
+    members[1].reply.version = second_version or members[1].reply.version
     for member, own in zip(members, settings, strict=False):
         numbers, others = describe_shared(NodeConfig(**own))
         member.reply.examination.settings.update(numbers)
@@ -34,6 +35,7 @@ def test_default_of_client_certs_differs_from_the_former_one_only_with_a_ca(tmp_
     optional, ca = {"client_certs": "optional"}, {"tls_ca": tmp_path / "ca.pem"}
     assert differences({}, optional) == []
     assert differences(ca, ca | optional) == ["CLIENT_CERTS differs: member 1 has auto, member 2 has optional"]
+    assert differences(ca, ca | optional, second_version="1.10.0") == []
 
 
 @pytest.mark.parametrize(

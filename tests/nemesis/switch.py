@@ -10,7 +10,7 @@ The devices offload segmentation: TCP counts in segments of Ethernet's size, but
 packet, which a switch in Python can keep up with. Each packet begins with a header that says so (virtio_net_hdr).
 
 The kernel could delay and lose packets with nftables and netem, but many kernels lack netem. The addresses are in
-192.0.2.0/24, which is reserved for documentation.
+10.254.0.0/24, a private network, so that the nodes trust the clients.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ _ACK: Final = 0x10
 
 
 def _ip(host: int) -> str:
-    return f"192.0.2.{host}"
+    return f"10.254.0.{host}"
 
 
 def _namespace(host: int) -> str:

@@ -105,12 +105,21 @@ def connect_from(hosts: Iterable[str]) -> None:
 def _with_sources(places: list[SocketAddress]) -> list[tuple[SocketAddress, str]]:
     """Pair each address with the IP address to connect from, which is empty if the system chooses. The system's choice
     is tried too, since a machine may have an address from which it can't send, such as a load balancer's."""
-    attempts = []
-    for place in places:
-        source = _sources.get(place[0])
-        if source and not ip_address(place[4][0]).is_loopback:
-            attempts.append((place, source))
-    return [*attempts, *((place, "") for place in places)]
+    bound = [(place, source) for place in places if (source := _sources.get(place[0])) and _must_bind(place, source)]
+    return [*bound, *((place, "") for place in places)]
+
+
+def _must_bind(place: SocketAddress, source: str) -> bool:
+    """Whether this machine has the address `source`, but would choose another one to reach `place`. Sends nothing."""
+    family, _, _, _, address = place
+    with suppress(OSError), _reporting_guards():
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.bind((source, 0))
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.connect(address)
+            chosen = ip_address(probe.getsockname()[0])
+        return not chosen.is_loopback and chosen != ip_address(source)
+    return False
 
 
 def resolves_slowly(address: str) -> bool:
