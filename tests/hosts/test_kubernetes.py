@@ -65,7 +65,7 @@ def start_beside(node, recovered):
     node.run(f"{KUBECTL} scale statefulset kv --replicas=3")
     for id, pod in enumerate(PODS, 1):
         if pod != recovered:
-            node.run(f"{RAFTKV} ADD {id}={pod}.kv.store.svc.cluster.local:2380")
+            node.run(f"{RAFTKV} MEMBER ADD {id}={pod}.kv.store.svc.cluster.local:2380")
     wait_for_voters(node)
     node.run("raftkv init --profile cluster/admin")
 

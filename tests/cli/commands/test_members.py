@@ -22,7 +22,7 @@ def nodes(tmp_path):
 def test_add_with_a_taken_id_says_so_and_clients_find_the_member_at_its_old_address(nodes):
     (leader, follower, _), [new] = nodes.leader_first(), free_addresses(1)
     words = follower.address, "--timeout=60"
-    done = run(*words, "ADD", f"{leader.id}={new}")
+    done = run(*words, "MEMBER", "ADD", f"{leader.id}={new}")
     assert done.out == b"OK\n"
     assert f"is at {leader.address} already, so MEMBER ADD has moved it" in str(done.errors)
     nodes.wait_caught_up(60)
@@ -30,11 +30,11 @@ def test_add_with_a_taken_id_says_so_and_clients_find_the_member_at_its_old_addr
         wait_until(lambda: all(row.role != "unreachable" for row in client.status()), "all members are found")
         client.set("k", "v")
     for command in "MOVE", "ADD":
-        done = run(*words, command, f"{leader.id}={leader.address}")
+        done = run(*words, "MEMBER", command, f"{leader.id}={leader.address}")
         assert (done.out, bool(done.errors)) == (b"OK\n", False)
     nodes.wait_caught_up(60)
     wait_until(lambda: not any(each.former_addresses for each in follower.status(60).members), "it has responded")
-    assert b"there is no member 4" in run(*words, "MOVE", f"4={new}").out
+    assert b"there is no member 4" in run(*words, "MEMBER", "MOVE", f"4={new}").out
 
 
 def test_prompt_asks_before_add_moves_a_member(nodes, tmp_path):
