@@ -19,6 +19,7 @@ from raftkv.cli.arguments import Parser, path, whole_number
 from raftkv.cli.program import Failed, exit_status, print_result
 from raftkv.node.certificates import load_ca, new_ca, new_certificate
 from raftkv.protocol import shell
+from raftkv.protocol.text_file import read_limited
 
 _PROGRAM: Final = "raftkv cert"
 _CA_NAME: Final = "ca"
@@ -88,7 +89,7 @@ def _make(arguments: argparse.Namespace) -> int:
         use = f"nodes and clients need {ca}; keep {ca_key} away from them"
     else:
         try:
-            issuer = load_ca(ca.read_bytes(), ca_key.read_bytes())
+            issuer = load_ca(read_limited(ca), read_limited(ca_key))
         except OSError as error:
             raise Failed(f"{error.filename}: {error.strerror}; run `{_PROGRAM} authority`, or give --dir") from None
         except ValueError as error:

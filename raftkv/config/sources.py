@@ -11,6 +11,7 @@ from __future__ import annotations
 import configparser
 import re
 from collections.abc import Collection, Mapping
+from io import BytesIO
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote, unquote
@@ -18,7 +19,7 @@ from urllib.parse import quote, unquote
 from raftkv.config import fields
 from raftkv.config.fields import ConfigError
 from raftkv.config.node_config import FIELDS, NodeConfig
-from raftkv.protocol.text_file import NotText, has_foreign_bytes, read_lines
+from raftkv.protocol.text_file import SMALL_FILE_BYTES, NotText, has_foreign_bytes, read_limited, read_lines
 
 DEFAULT_FILE: Final = Path("config.ini")
 """The file in the current directory that is read if the user names none."""
@@ -130,8 +131,7 @@ def _read(path: Path) -> dict[str, str]:
     parser = configparser.ConfigParser(interpolation=None, inline_comment_prefixes=("#", ";"))
     parser.optionxform = str.upper  # type: ignore[assignment, method-assign]
     try:
-        with path.open("rb") as file:
-            lines = list(read_lines(file))
+        lines = list(read_lines(BytesIO(read_limited(path, SMALL_FILE_BYTES))))
         for number, line in enumerate(lines, 1):
             if has_foreign_bytes(re.sub(r"(^|\s)[#;].*", "", line)):  # comments may have any bytes
                 raise ConfigError(f"line {number} is not in UTF-8: save the file in that encoding")

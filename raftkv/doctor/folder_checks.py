@@ -14,6 +14,7 @@ from raftkv.doctor.profiles import admin_folder
 from raftkv.doctor.report import Finding
 from raftkv.doctor.view import ExaminedCluster
 from raftkv.protocol.addresses import canonical
+from raftkv.protocol.text_file import read_limited
 from raftkv.wire.raft_pb2 import FoundReply, FoundRequest
 
 
@@ -21,14 +22,14 @@ def check_folder(view: ExaminedCluster) -> Iterator[Finding]:
     if (admin := admin_folder(view)) is None or view.leader is None:
         return
     try:
-        description = json.loads((admin / DESCRIPTION).read_bytes())
+        description = json.loads(read_limited(admin / DESCRIPTION))
         recorded = description["cluster_id"]
         running = view.leader.reply.cluster_id.hex()
         if recorded and recorded != running:
             problem = f"the members run cluster {running[:8]}, but the folder records cluster {recorded[:8]}"
             yield Finding.of("folder", problem, "After a recovery, run `raftkv init`, which records the new id.")
         yield from differences(description, peer_addresses(view))
-    except (OSError, ValueError, TypeError, KeyError):
+    except (OSError, ValueError, TypeError, KeyError, RecursionError):
         problem = f"{admin / DESCRIPTION} can't be read"
         yield Finding.of("not_checked", problem, "Restore it from your copy of the folder.")
 

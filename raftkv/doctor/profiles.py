@@ -19,6 +19,7 @@ from raftkv.client.access.layout import (
 )
 from raftkv.client.internal import settings_of
 from raftkv.doctor.view import ExaminedCluster
+from raftkv.protocol.text_file import read_limited
 from raftkv.rpc.tls.client import ClientTls
 from raftkv.rpc.tls.der import parse_pem
 from raftkv.rpc.tls.trust import is_signed_by
@@ -35,8 +36,9 @@ def other_profiles(view: ExaminedCluster) -> list[Path]:
     if (admin := admin_folder(view)) is None:
         return []
     machines = [KUBERNETES]
-    with suppress(OSError, ValueError, TypeError, KeyError):  # `raftkv setup` explains a damaged description
-        machines += [str(each["name"]) for each in json.loads((admin / DESCRIPTION).read_bytes())["members"]]
+    # `raftkv setup` explains a damaged description.
+    with suppress(OSError, ValueError, TypeError, KeyError, RecursionError):
+        machines += [str(each["name"]) for each in json.loads(read_limited(admin / DESCRIPTION))["members"]]
     backups = (admin.parent / name / BACKUP_PROFILE for name in machines)
     return [*app_profiles(admin.parent), *filter(is_profile, backups)]
 
@@ -45,7 +47,7 @@ def why_locked_out(profile: Path, member: Certificates.InUse) -> str:
     """Why a client with this profile could not connect, apart from dates and host names; empty if it could."""
     try:
         chain = ClientTls(profile / PROFILE_CA, profile / PROFILE_CERT, profile / PROFILE_KEY).chain
-        cas = parse_pem((profile / PROFILE_CA).read_bytes())
+        cas = parse_pem(read_limited(profile / PROFILE_CA))
     except (OSError, ValueError) as error:
         return str(error)
     if any(f"{each.serial:x}" in member.revoked for each in chain):

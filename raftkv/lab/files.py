@@ -5,12 +5,12 @@ from __future__ import annotations
 from pathlib import Path
 
 from raftkv.cli.arguments import WrongUsage
-from raftkv.protocol.text_file import NotText, decoded, has_foreign_bytes
+from raftkv.protocol.text_file import SMALL_FILE_BYTES, NotText, decoded, has_foreign_bytes, read_limited
 
 
-def read_text(file: Path) -> str:
+def read_text(file: Path, max_bytes: int = SMALL_FILE_BYTES) -> str:
     try:
-        text = decoded(file.read_bytes())
+        text = decoded(read_limited(file, max_bytes))
     except OSError as error:
         raise WrongUsage(f"can't read {file}: {error.strerror}") from None
     except NotText as error:

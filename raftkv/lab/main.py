@@ -22,6 +22,7 @@ from raftkv.lab.part2.skeleton import extended, is_part2
 from raftkv.lab.parts import FIRST, SECOND, Part
 from raftkv.lab.verdict import Verdict, check, needs_part2, parse_story
 from raftkv.protocol import shell
+from raftkv.protocol.text_file import MAX_FILE_BYTES
 from raftkv.view.document import document
 
 _TITLE: Final = "raftkv lab"
@@ -145,7 +146,8 @@ def _check(program: str, options: argparse.Namespace) -> int:
         if output and os.path.isfile(output):
             if output.samefile(options.file):
                 raise WrongUsage(f"the story would overwrite your solution {output}; choose another name")
-            if (old := read_text(output)) and not _STORY_START.match(old) and f"<title>{_TITLE}</title>" not in old:
+            old = read_text(output, MAX_FILE_BYTES)
+            if old and not _STORY_START.match(old) and f"<title>{_TITLE}</title>" not in old:
                 raise WrongUsage(f"{output} exists, and is no story of the lab; choose another name")
     replay = options.replay and _read_story(options.replay)
     part = SECOND if is_part2(source) else FIRST
@@ -182,7 +184,7 @@ def _as_json(verdict: Verdict, part: Part, stage: int | None, seed: int) -> str:
 
 
 def _read_story(file: Path) -> Run:
-    text = read_text(file)
+    text = read_text(file, MAX_FILE_BYTES)
     try:
         return parse_story(text)
     except (ValueError, RecursionError):

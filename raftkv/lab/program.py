@@ -130,8 +130,8 @@ class Program:
             self._code = compile(ast.fix_missing_locations(tree), _FILE, "exec", dont_inherit=True)
         except SyntaxError as error:
             raise SolutionError(f"Line {error.lineno or 1}: {type(error).__name__}: {error.msg}") from None
-        except (ValueError, RecursionError) as error:
-            raise SolutionError(f"Python can't compile this text: {error}") from None
+        except (ValueError, RecursionError, MemoryError) as error:  # the parser's stack overflows with MemoryError
+            raise SolutionError(f"Python can't compile this text: {str(error) or 'it is nested too deep'}") from None
         self.imports = {*_imported_packages(tree)}
         self.is_part2 = is_part2(source)
         self._replies = _PART2_REPLIES if self.is_part2 else _REPLIES

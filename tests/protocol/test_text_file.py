@@ -5,6 +5,7 @@ import os
 
 import pytest
 
+from raftkv.protocol import text_file
 from raftkv.protocol.text_file import NotText, first_line, has_foreign_bytes, read_lines
 
 LINES = ["SET k é", "", "GET k"]
@@ -53,3 +54,19 @@ def test_line_of_a_pipe_is_read_as_soon_as_it_has_arrived_and_the_pipe_stays_ope
         assert next(lines) == "first"
         lines.close()
         assert not source.closed
+
+
+def test_line_may_have_the_maximum_length_but_no_more(monkeypatch):
+    monkeypatch.setattr(text_file, "_PIECE_LENGTH", 4)
+    monkeypatch.setattr(text_file, "MAX_LINE_LENGTH", 10)
+    lines = read_lines(io.BytesIO(b"abc\nabcd\n123456789\n12345678901"))
+    assert [next(lines) for _ in range(3)] == ["abc", "abcd", "123456789"]
+    with pytest.raises(NotText, match="more than 10 characters in line 4"):
+        next(lines)
+
+
+def test_file_may_have_the_maximum_size_but_no_more(tmp_path):
+    (path := tmp_path / "file").write_bytes(bytes(2048))
+    assert text_file.read_limited(path, 2048) == bytes(2048)
+    with pytest.raises(OSError, match="larger than 1 KiB"):
+        text_file.read_limited(path, 1024)

@@ -17,6 +17,7 @@ from raftkv.client.access.fixtures import FIXTURES
 from raftkv.client.access.layout import ADMIN, DESCRIPTION, is_from_setup, tls_files_of
 from raftkv.client.access.profile import VARIABLE, choose_target
 from raftkv.client.errors import WrongValue
+from raftkv.protocol.text_file import read_limited
 from raftkv.rpc.tls.der import issuer_of, parse_pem
 
 _FILES: Final = {"ca": "cacert", "cert": "cert", "key": "key"}
@@ -105,6 +106,6 @@ def _folder_of_setup(profile: Path | None, certificate: Path | None) -> Path | N
 
 def _is_from_setup(certificate: Path) -> bool:
     try:
-        return any(is_from_setup(issuer_of(each)) for each in parse_pem(certificate.read_bytes()))
+        return any(is_from_setup(issuer_of(each)) for each in parse_pem(read_limited(certificate)))
     except OSError:
         return False  # the client names the cause

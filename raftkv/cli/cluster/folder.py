@@ -41,6 +41,7 @@ from raftkv.node.certificates import (
     load_key,
     new_certificate,
 )
+from raftkv.protocol.text_file import read_limited
 from raftkv.storage.disk import OS_DISK, locked_directory
 
 CLIENT_CA: Final = "ca"
@@ -195,7 +196,7 @@ def read_description(admin: Path) -> Description:
     """Read and validate the description in the administrator's folder."""
     path = admin / DESCRIPTION
     with file_errors(path, f"name the folder DIR/{ADMIN} that `raftkv setup DIR` has written"):
-        content = path.read_bytes()
+        content = read_limited(path)
     try:
         found = {**json.loads(content, object_hook=_with_tuples)}
         if found.pop("format") not in range(1, _FORMAT + 1):
@@ -205,7 +206,10 @@ def read_description(admin: Path) -> Description:
         description = Description(**found)
         if _is_valid(description):
             return description
-    except (ValueError, TypeError, KeyError):
+    except json.JSONDecodeError as error:
+        place = f"line {error.lineno}, column {error.colno}"
+        raise Failed(f"{path}: {place}: it is not valid JSON ({error.msg}); correct that, or {_RESTORE}") from None
+    except (ValueError, TypeError, KeyError, RecursionError):
         pass
     raise Failed(f"{path}: it is not the description of a cluster; {_RESTORE}")
 
@@ -359,14 +363,14 @@ def exposed_keys(admin: Path) -> list[str]:
 def read_file(path: Path) -> bytes:
     """Return the contents of a file of the folder."""
     with file_errors(path, f"correct that, or {_RESTORE}"):
-        return path.read_bytes()
+        return read_limited(path)
 
 
 def write_file(path: Path, content: bytes, mode: int = 0o644) -> None:
     """Replace the file atomically and durably, unless it has this content."""
     temporary = path.with_name(f".{path.name}.new")
     with file_errors(path):
-        if path.exists() and path.read_bytes() == content:
+        if path.exists() and path.stat().st_size == len(content) and path.read_bytes() == content:
             return
         _make_folder(path.parent)
         temporary.unlink(missing_ok=True)

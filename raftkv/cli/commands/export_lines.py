@@ -16,6 +16,7 @@ from raftkv.protocol.text_file import has_foreign_bytes, read_lines
 
 _BASE64: Final = "_base64"
 _FIELDS: Final = {"key", "key" + _BASE64, "value", "value" + _BASE64, "ttl", "deadline", "created"}
+_SHORT_LINE: Final = 1 << 20
 
 
 class ExportedKey(NamedTuple):
@@ -62,6 +63,8 @@ def parse_lines(source: BinaryIO, progress: Callable[[int], None]) -> dict[bytes
         if has_foreign_bytes(line):
             raise UsageError(f"line {number} is not JSON in UTF-8")
         try:
+            if len(line) > _SHORT_LINE and not _is_mostly_strings(line):
+                raise ValueError("it has too many values for a line of EXPORT")
             if line.strip():
                 exported = _key_of(json.loads(line))
                 keys[exported.key] = exported
@@ -70,6 +73,19 @@ def parse_lines(source: BinaryIO, progress: Callable[[int], None]) -> dict[bytes
         except ValueError as error:
             raise UsageError(f"line {number}: {error}") from None
     return keys
+
+
+def _is_mostly_strings(line: str) -> bool:
+    """Whether a long line has a few strings, and little else. Other JSON may take 20 times its size once it is parsed.
+    Raises JSONDecodeError."""
+    decode = json.JSONDecoder().raw_decode
+    position = others = 0
+    for _ in range(2 * len(_FIELDS) + 1):
+        if (start := line.find('"', position)) < 0:
+            return others + len(line) - position <= _SHORT_LINE
+        others += start - position
+        position = decode(line, start)[1]
+    return False
 
 
 def _key_of(fields: Any) -> ExportedKey:

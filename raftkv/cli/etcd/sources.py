@@ -7,12 +7,14 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import accumulate
 from pathlib import Path
 from typing import Final
 
 from raftkv.cli.arguments import WrongUsage
 from raftkv.cli.etcd.flags import NUMBERS, ROWS, SWITCHES, flag_of, plain_name
 from raftkv.cli.etcd.members import DEFAULT_NAME
+from raftkv.protocol.text_file import SMALL_FILE_BYTES, read_limited
 from raftkv.protocol.units import parse_whole
 
 _ASKING: Final = ("h", "help", "version")
@@ -20,6 +22,7 @@ _TRUTH: Final = {
     **dict.fromkeys(("1", "t", "true", "y", "yes", "on"), "true"),
     **dict.fromkeys(("0", "f", "false", "n", "no", "off"), "false"),
 }
+_MAX_DEPTH: Final = 100
 _SECTIONS: Final = {
     "client-transport-security": "",
     "peer-transport-security": "peer-",
@@ -142,8 +145,15 @@ def _read_file(path: str) -> Flags:
     # accepts tabs between words.
     loader = getattr(yaml, "CBaseLoader", yaml.BaseLoader)
     try:
-        with open(path, "rb") as file:
-            document, *others = [*filter(None, yaml.load_all(file, loader))] or [{}]
+        content = read_limited(Path(path), SMALL_FILE_BYTES)
+        # The C loader has no limit on recursion, and would crash. Its parser alone is not recursive.
+        steps = (
+            isinstance(event, yaml.CollectionStartEvent) - isinstance(event, yaml.CollectionEndEvent)
+            for event in yaml.parse(content, loader)
+        )
+        if any(depth > _MAX_DEPTH for depth in accumulate(steps)):
+            raise yaml.YAMLError(f"it has more than {_MAX_DEPTH} levels")
+        document, *others = [*filter(None, yaml.load_all(content, loader))] or [{}]
     except OSError as error:
         raise WrongUsage(f"{path}: cannot be read: {error.strerror}") from None
     except (yaml.YAMLError, RecursionError) as error:

@@ -17,9 +17,10 @@ from raftkv.client.access.layout import PROFILE_ADDRESSES, has_layout_of_secret,
 from raftkv.client.errors import WrongType, WrongValue
 from raftkv.protocol.addresses import AddressError, canonical, is_loopback, parse_members
 from raftkv.protocol.paths import parse_path
-from raftkv.protocol.text_file import NotText, read_lines
+from raftkv.protocol.text_file import SMALL_FILE_BYTES, NotText, decoded, read_limited
 
 VARIABLE: Final = "RAFTKV_PROFILE"
+_MAX_ADDRESS_LENGTH: Final = 500
 _ADVICE: Final = (
     "name a folder that `raftkv setup` or `raftkv app add` has written, such as DIR/admin or DIR/apps/NAME, or one "
     "with tls.crt, tls.key and ca.crt"
@@ -132,8 +133,10 @@ def _read(source: str, name: object) -> tuple[Path, list[str]]:
     if has_layout_of_secret(folder) and not os.path.lexists(path):
         return folder, []
     try:
-        with path.open("rb") as file:
-            words = [word for line in read_lines(file) for word in line.partition("#")[0].replace(",", " ").split()]
+        lines = decoded(read_limited(path, SMALL_FILE_BYTES)).split("\n")
+        words = [word for line in lines for word in line.partition("#")[0].replace(",", " ").split()]
+        if any(len(word) > _MAX_ADDRESS_LENGTH for word in words):  # the parser's error would quote it in full
+            raise ValueError("it has a word that is too long for an address; write one host:port on each line")
         addresses = [address for word in words for address in parse_members([word]).values()]
     except OSError as error:
         advice = "let this program's user read the folder" if isinstance(error, PermissionError) else _ADVICE

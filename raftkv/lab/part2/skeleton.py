@@ -44,7 +44,7 @@ def extended(source: str) -> str:
 def _node_class(source: str) -> ast.ClassDef:
     try:
         statements = ast.parse(source).body
-    except (SyntaxError, ValueError, RecursionError) as error:
+    except (SyntaxError, ValueError, RecursionError, MemoryError) as error:
         raise ValueError(f"is not valid Python: {error}".replace("<unknown>, ", "")) from None
     for statement in reversed(statements):
         if isinstance(statement, ast.ClassDef) and statement.name == "Node":

@@ -93,10 +93,9 @@ def _check(file: PemFile, kind: str) -> None:
         if not file.path.is_file():
             missing = "is not a file" if file.path.exists() else "does not exist"
             raise wrong(file, f"{missing}; name a file with a {kind} in PEM format")
-        with file.path.open("rb") as opened:
-            data = opened.read(_LARGEST_BYTES)
     except OSError as error:
         raise _unreadable(file, error) from None
+    data = read(file)
     if kind == "private key" and _ENCRYPTED.search(data):
         fix = f"decrypt it: openssl pkey -in {file.path} -out NEW_FILE"
         raise wrong(file, f"the key is encrypted, and raftkv can't ask for its password; {fix}")
@@ -136,9 +135,13 @@ def _check_order(file: PemFile) -> None:
 def read(file: PemFile) -> bytes:
     """Return the contents of a file. Raises TlsError."""
     try:
-        return file.path.read_bytes()
+        with file.path.open("rb") as opened:
+            data = opened.read(_LARGEST_BYTES + 1)
     except OSError as error:
         raise _unreadable(file, error) from None
+    if len(data) > _LARGEST_BYTES:
+        raise wrong(file, f"is larger than {_LARGEST_BYTES >> 20} MiB; name another file")
+    return data
 
 
 def wrong(file: PemFile, text: str, kind: type[TlsError] = TlsError) -> TlsError:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from raftkv.rpc.tls.files import PemFile, wrong
+from raftkv.rpc.tls.files import PemFile, read, wrong
 
 REVOKED: Final = "the certificate is revoked"
 
@@ -20,14 +20,12 @@ def read_revoked(file: PemFile | None) -> frozenset[int]:
         return frozenset()
     from cryptography import x509  # here, because the import takes 30 ms
 
+    data = read(file)
     try:
-        data = file.path.read_bytes()
         blocks = re.findall(rb"-----BEGIN X509 CRL-----.*?-----END X509 CRL-----", data, re.DOTALL)
         if len(blocks) != data.count(b"-----BEGIN X509 CRL-----"):
             raise ValueError("the last list is incomplete")
         lists = [*map(x509.load_pem_x509_crl, blocks)] or [x509.load_der_x509_crl(data)]
         return frozenset(entry.serial_number for each in lists for entry in each)
-    except OSError as error:
-        raise wrong(file, f"cannot be read: {error.strerror}") from None
     except (ValueError, x509.InvalidVersion):
         raise wrong(file, "has no complete revocation list in PEM or DER format; name another file") from None

@@ -34,7 +34,7 @@ class History:
         """The ids of removed machines that are no longer contacted, since other machines may get their addresses."""
         if not self._path.exists():
             return
-        with suppress(ValueError, TypeError, KeyError, AttributeError):
+        with suppress(ValueError, TypeError, KeyError, AttributeError, RecursionError):
             found = json.loads(read_file(self._path))
             self._digests = {key: {*map(str, each)} for key, each in found["settings"].items()}
             self.retired = {*map(int, found["retired"])}

@@ -72,7 +72,7 @@ def files(cluster: Description, common: Mapping[str, str]) -> dict[str, str]:
 
 def pod_in(manifest: str) -> Any:
     """Return the pod template of the StatefulSet or of the recovery Job, or None if the edited manifest has none."""
-    with suppress(yaml.YAMLError, ValueError, LookupError, TypeError):
+    with suppress(yaml.YAMLError, ValueError, LookupError, TypeError, RecursionError):
         for part in filter(None, yaml.safe_load_all(manifest)):
             if (part["kind"], part["metadata"]["name"]) in (("StatefulSet", "kv"), ("Job", "kv-recover")):
                 return part["spec"]["template"]

@@ -131,7 +131,7 @@ def read_record(directory: Path) -> dict[str, str]:
     """Return each text as it was last generated, or for a script its digest. A folder of 1.3.0 has none."""
     if not (path := directory / ADMIN / RECORD).exists():
         return {}
-    with suppress(ValueError, TypeError, KeyError):
+    with suppress(ValueError, TypeError, KeyError, RecursionError):
         found = json.loads(read_file(path))
         texts = {**found["texts"]}
         if found["format"] == _FORMAT and all(isinstance(each, str) for each in texts.values()):

@@ -12,9 +12,11 @@ from typing import Final, NamedTuple
 
 from raftkv.cli.arguments import WrongUsage
 from raftkv.cli.cluster.scripts.inspect_python import content_digest, project_name
+from raftkv.protocol.text_file import read_limited
 from raftkv.protocol.versions import version_key
 
 RAFTKV: Final = "raftkv"
+_MAX_WHEEL_BYTES: Final = 256 << 20
 _FILE_NAME: Final = re.compile(r"([\w.]+)-(\d[\w.+!]*)(?:-\d[\w.]*)?-([\w.]+)-([\w.]+)-([\w.]+)\.whl", re.ASCII)
 
 
@@ -99,7 +101,8 @@ class Package(NamedTuple):
 def read_package(path: Path) -> Package:
     """Read a wheel, or a directory of wheels. Raises WrongUsage."""
     try:
-        files = {each: each.read_bytes() for each in (sorted(path.glob("*.whl")) if path.is_dir() else [path])}
+        paths = sorted(path.glob("*.whl")) if path.is_dir() else [path]
+        files = {each: read_limited(each, _MAX_WHEEL_BYTES) for each in paths}
     except OSError as error:
         raise WrongUsage(f"{error.filename}: {error.strerror}; give a wheel, or a directory of wheels") from None
     names = {each: found for each in files if (found := _FILE_NAME.fullmatch(each.name)) and each.name[0] != "."}

@@ -43,7 +43,7 @@ def settings_in(facts: Facts, kind: str, names: Sequence[str] = SETTINGS) -> Fil
 
 def node_service(compose: bytes) -> dict[str, Any]:
     """Return the node's service in compose.yaml. It is empty if the file is invalid, which Compose then explains."""
-    with suppress(yaml.YAMLError, TypeError, KeyError):
+    with suppress(yaml.YAMLError, TypeError, KeyError, RecursionError):
         return {**yaml.safe_load(text_of(compose, "compose.yaml"))["services"]["node"]}
     return {}
 
