@@ -54,6 +54,10 @@ class BlockingDriver(Driver):
         self._spare: BlockingDriver | None = None
         self._diverted: set[int] = set()
         """The threads that may have futures at the spare driver. Their later calls go there too, to stay in order."""
+        self.waits_for_writes = True
+        """False if the client's `with` block has ended, which has waited already or must not wait."""
+        self._closes_after = 0.0
+        """Until when `_close` waits for the writes of futures, because the caller of `close` could not."""
         self.worker.steps.append(self._check_reader_thread)
 
     # ---- calls that wait ---------------------------------------------------------------------------------------------
@@ -234,6 +238,8 @@ class BlockingDriver(Driver):
         if (self.io.owners or self._diverted) and (spare := self.for_caller()) is not self:
             self._diverted.add(threading.get_ident())
             return spare.begin(call)
+        if not self._futures.is_used:
+            self._futures.begin_use()
         try:
             future = self._futures.pending[call] = CallFuture(call, self._futures)
             self.submit(call)
@@ -245,7 +251,7 @@ class BlockingDriver(Driver):
 
     @property
     def has_futures(self) -> bool:
-        return bool(self._futures.pending)
+        return bool(self._futures.pending) or (self._spare is not None and self._spare.has_futures)
 
     def _new_reader_thread(self) -> Worker:
         thread = Worker(self.worker)
@@ -288,6 +294,7 @@ class BlockingDriver(Driver):
         """Wait for the unfinished futures, and the calls of other threads, but at most for the timeout."""
         if self.worker.refusal() is None and not self.is_nested():
             until = monotonic() + self.cluster.timeout + sum(GRACE_S)
+            self._futures.wait_for_writes(until)
             adopted: list[PendingCall] = []
             if isinstance(lone := self._reader.holder(), LoneCall):
                 adopted = [call for call in self.unfinished_calls() if call in lone.pending]
@@ -296,7 +303,17 @@ class BlockingDriver(Driver):
         if self._spare is not None:
             self._spare.wait_for_calls()
 
+    def wait_for_writes(self, until: float) -> None:
+        """Wait for the writes of the unfinished futures, before the client is closed."""
+        if self.is_nested():
+            self._closes_after = until
+        else:
+            self._futures.wait_for_writes(until)
+        if self._spare is not None:
+            self._spare.wait_for_writes(until)
+
     def _close(self) -> None:
+        self._futures.wait_for_writes(self._closes_after)
         super()._close()
         self._drop_spare()
         thread = self._reader_thread
@@ -306,6 +323,7 @@ class BlockingDriver(Driver):
             if not thread.is_over:  # it is stuck, or could not be started
                 thread.end()
                 self._futures.complete_ended(Worker())
+        self._futures.log_failures()
 
     # ---- the spare driver --------------------------------------------------------------------------------------------
 

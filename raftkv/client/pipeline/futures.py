@@ -3,28 +3,35 @@
 Completing a future takes its lock and runs the program's callbacks, and either may block: Ctrl-C inside
 `concurrent.futures.wait` can leave the lock held for ever. So only the reader thread (blocking.py) completes futures,
 without the client's lock, and it is replaced if it is stuck.
+
+A program need not look at its futures. So closing the client, and the end of the program, wait for their writes, and
+log how many have failed.
 """
 
 from __future__ import annotations
 
 import _thread
+import atexit
 import logging
 import os
+import sys
 import threading
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
-from functools import partial
+from functools import cache, partial
 from typing import Any, Final
 from weakref import WeakSet
 
 from raftkv.client.errors import Error
-from raftkv.client.pipeline.calls import CANCELLED, PENDING, PendingCall
+from raftkv.client.pipeline.calls import CANCELLED, PENDING, WRITE, PendingCall
 from raftkv.client.runtime.worker import Worker
 from raftkv.rpc import timed_waits
+from raftkv.rpc.clock import monotonic
 from raftkv.rpc.sockets.portable import has_green_threads
 
 _LOG: Final = logging.getLogger("concurrent.futures")
+_WRITES_LOG: Final = logging.getLogger("raftkv.client")
 _STUCK_S: Final = 0.05
 """How long a future whose lock is held may delay the next one."""
 _all: Final = WeakSet["Futures"]()
@@ -80,11 +87,15 @@ class CallFuture(Future[Any]):
         try:
             return Future.result(self, timeout)
         finally:
+            if self._exception is not None:
+                self._futures.note_read_error(self._call)
             del self  # the traceback refers to this frame
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
         self._futures.prepare_wait(self._call)
-        return super().exception(timeout)
+        if (error := super().exception(timeout)) is not None:
+            self._futures.note_read_error(self._call)
+        return error
 
     def add_done_callback(self, fn: Callable[[Any], object]) -> None:
         super().add_done_callback(partial(self._futures.call_back, fn))
@@ -98,7 +109,7 @@ class Futures:
         self.ended: deque[PendingCall] = deque()
         """The calls whose futures are to be completed."""
         self._worker = worker
-        self._timeout = timeout
+        self.timeout = timeout
         self._current = 0
         """The `id` of the call whose future the thread is completing."""
         self._completing: CallFuture | None = None
@@ -106,6 +117,12 @@ class Futures:
         attribute to find it."""
         self._runs_callback = False
         self._seen = (0, False), 0.0
+        self.is_used = False
+        self._is_closing = False
+        self._reads_errors = False
+        """Whether the program has looked at a write's error. If so, only the failures during closing are logged."""
+        self._failures = 0
+        self._last_failure = ""
         _all.add(self)
 
     def complete_ended(self, thread: Worker) -> None:
@@ -126,6 +143,7 @@ class Futures:
             Future.cancel(future)
             future.set_running_or_notify_cancel()  # for `wait` and `as_completed`
         elif isinstance(call.outcome, Error):
+            self._count_failure(future, str(call.outcome))
             future.set_exception(call.outcome)
         else:
             future.set_result(call.outcome)
@@ -144,7 +162,7 @@ class Futures:
         """Whether the thread has been completing the same future for too long. Call this regularly."""
         if (state := (self._current, self._runs_callback)) != self._seen[0] or not self._current:
             self._seen = state, now
-        elif now - self._seen[1] > (self._timeout if self._runs_callback else _STUCK_S):
+        elif now - self._seen[1] > (self.timeout if self._runs_callback else _STUCK_S):
             self._current = 0
             return True
         return False
@@ -155,6 +173,47 @@ class Futures:
             self.fail_inherited()
             if call.outcome is not PENDING and self._worker.is_own_thread():
                 self.complete(call)
+
+    def begin_use(self) -> None:
+        """Call this before the first future."""
+        self.is_used = True
+        # A child of multiprocessing ends with `os._exit`, and runs only the finalizers of that module.
+        if (util := sys.modules.get("multiprocessing.util")) and sys.modules["multiprocessing"].parent_process():
+            _finalize_with(util, os.getpid())
+
+    def wait_for_writes(self, until: float) -> None:
+        """Wait for the writes that are unfinished now. From here on, every failure of a write counts for the log."""
+        self._is_closing = True
+        if self._worker.loss() is None:
+            for call in reversed(self.pending.copy()):  # the last one ends last, so one wait usually suffices
+                if call.kind == WRITE and call.outcome is PENDING and not call.wait(until - monotonic()):
+                    return
+
+    def note_read_error(self, call: PendingCall) -> None:
+        if call.kind == WRITE and not self._is_closing:
+            self._reads_errors = True
+            self._failures = 0
+
+    def _count_failure(self, future: CallFuture, text: str) -> None:
+        """Count a future's write as failed. This is idempotent."""
+        is_logged = future._call.kind == WRITE and (self._is_closing or not self._reads_errors)
+        if is_logged and vars(future).setdefault("_counted_by", token := object()) is token:
+            self._failures += 1
+            self._last_failure = text
+
+    def log_failures(self) -> None:
+        """Log the number of failed writes. Those that have not ended count too, since nobody will wait for them."""
+        if self._worker.loss() is not None:
+            return
+        for future in filter(None, [*self.pending.copy().values(), self._completing]):
+            if (outcome := future._call.outcome) is PENDING:
+                self._count_failure(future, "the program has ended; the write may have been applied")
+            elif isinstance(outcome, Error):
+                self._count_failure(future, str(outcome))
+        count, self._failures = self._failures, 0
+        if count:
+            text = "raftkv: %d of the writes that were begun with *_async calls failed. The last error: %s"
+            _WRITES_LOG.error(text, count, self._last_failure)
 
     def fail_inherited(self) -> None:
         if loss := self._worker.loss():
@@ -168,6 +227,27 @@ class Futures:
                     call.in_doubt += 1
                     call.outcome = call.error(*loss)
                 self.complete(call)
+
+
+@atexit.register
+def _finish_writes() -> None:
+    """Wait for the writes of the clients that are still open, unless Ctrl-C has ended the program."""
+    uncaught = getattr(sys, "last_exc", None) or getattr(sys, "last_value", None)  # the first is new in Python 3.12
+    is_interrupted = isinstance(uncaught, KeyboardInterrupt) and not hasattr(sys, "ps1")  # a prompt outlives Ctrl-C
+    began = monotonic()
+    clients = [*_all]
+    try:
+        for futures in clients:
+            futures.wait_for_writes(began if is_interrupted else began + futures.timeout)
+    finally:
+        for futures in clients:
+            futures.log_failures()
+
+
+@cache
+def _finalize_with(multiprocessing_util: Any, process: int) -> None:
+    """Let the end of this child process call `_finish_writes`, once."""
+    multiprocessing_util.Finalize(None, _finish_writes, exitpriority=0)
 
 
 def _after_fork() -> None:

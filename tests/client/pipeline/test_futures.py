@@ -135,6 +135,7 @@ def test_wait_returns_at_the_first_exception(cluster: FakeCluster) -> None:
             failing = client.get_async("key")
         pending = client.set_async("key", "")
         assert wait([failing, pending], None, FIRST_EXCEPTION) == ({failing}, {pending})
+        assert pending.cancel()
         client.close()
 
 
@@ -220,7 +221,7 @@ def test_too_many_waiting_calls_are_refused(
         assert isinstance(error, NotApplied)
         assert error.code == "RESOURCE_EXHAUSTED"
         assert not any(future.done() for future in futures[:10])
-        client.close()
+        cluster.elect(1)
 
 
 @pytest.fixture
@@ -268,7 +269,7 @@ def test_finished_calls_free_capacity_for_others(cluster: FakeCluster, way: type
             wait(futures, LONG)
 
 
-def test_close_fails_the_calls_in_flight(cluster: FakeCluster, way: type[Client]) -> None:
+def test_block_that_raises_fails_the_calls_in_flight(cluster: FakeCluster, way: type[Client]) -> None:
     client = way(cluster.addresses)
     client.set("key", "")
     has_arrived = script(cluster, hang_undone, hang_undone)
@@ -276,7 +277,8 @@ def test_close_fails_the_calls_in_flight(cluster: FakeCluster, way: type[Client]
     futures = [client.set_async("key", "") for _ in range(5)]
     read = client.get_async("key")
     wait_until(has_arrived, "some have been sent")
-    client.close()
+    with suppress(ValueError), client:
+        raise ValueError
     assert isinstance(futures[0].exception(LONG), OutcomeUnknown)
     assert isinstance(read.exception(LONG), NotApplied)
     assert all(future.exception(LONG) is not None for future in futures)
