@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 import raftkv
-from raftkv import AsyncClient, Client, Delete
+from raftkv import AsyncClient, Client
 from raftkv.client.users import Users
 from raftkv.config import NodeConfig, load_config
 from raftkv.config.fields import expected as expected_words
@@ -80,7 +80,7 @@ def test_stubs_that_protoc_generates_work_against_a_node(cluster, tmp_path):
 def test_python_examples_give_what_they_show(path, cluster, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     with Client(cluster.addresses) as client:
-        client.transaction(then=Delete(prefix=""))
+        client.delete_prefix(all=True)
         # A follower that lags may still have the users of an earlier page, and would refuse a watch.
         wait_until(lambda: len({each.applied_index for each in client.status()}) == 1, "all members have applied it")
     examples = doctest.DocTestParser().get_doctest(

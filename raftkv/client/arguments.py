@@ -59,6 +59,13 @@ def checked_name(name: str | bytes) -> bytes:
     return as_bytes("name", name)
 
 
+def prefix_to_delete(prefix: str | bytes) -> bytes:
+    """Check the prefix of a deletion. An empty one is most likely a mistake, such as a variable that is not set."""
+    if not (checked := as_bytes("prefix", prefix)):
+        raise WrongValue(f"an empty prefix would delete all keys: for that, call delete_prefix(all=True); {NOT_DONE}")
+    return checked
+
+
 def warn_if_pattern(prefix: str | bytes) -> None:
     """Warn if the prefix looks like a glob pattern. Call this only if no key was found with it."""
     if b"*" in as_bytes("prefix", prefix):

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Any, Protocol
 
-from raftkv.client.arguments import NO_END, Seconds, as_bytes, range_of_prefix
+from raftkv.client.arguments import NO_END, Seconds, as_bytes, prefix_to_delete, range_of_prefix
 from raftkv.client.errors import NOT_DONE, NotHeld, WrongType, WrongValue
 from raftkv.client.keys.entries import Entry, entry_of
 from raftkv.protocol.queue_keys import JOBS, PRIORITY, TAKEN
@@ -139,13 +139,15 @@ class PutJob:
 
 @dataclass(frozen=True)
 class Delete:
-    """Delete a key, or all keys with a prefix: `Delete(prefix="jobs/")`."""
+    """Delete a key, or all keys with a prefix: `Delete(prefix="jobs/")`. The prefix must not be empty."""
 
     key: Text | None = None
     prefix: Text | None = None
 
     def operation(self) -> RequestOp:
         start, end = _bounds(self.key, self.prefix)
+        if self.prefix is not None:
+            prefix_to_delete(self.prefix)
         return RequestOp(request_delete_range=DeleteRangeRequest(key=start, range_end=end))
 
 

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from raftkv import Client, Delete
+from raftkv import Client
 from raftkv.cli.client import main
 from tests.support.processes import Cluster
 from tests.support.programs import run_main
@@ -27,7 +27,7 @@ def client(node):
 @pytest.fixture
 def run(node, client):
     """Runs the program with these arguments after the address. There are no keys at first."""
-    client.transaction(then=Delete(prefix=""))
+    client.delete_prefix(all=True)
     return lambda *arguments, stdin=b"": run_main(main, *node.addresses, *arguments, stdin=stdin)
 
 

@@ -22,7 +22,7 @@ def test_any_bytes_come_back_from_several_pages_and_batches(run, client):
     for future in [client.set_async(*pair) for pair in [*pairs.items(), (b"a0", b"outside")]]:
         future.result()
     exported = run("export", "a/")
-    client.transaction(then=Delete(prefix=""))
+    client.delete_prefix(all=True)
     assert run("import", stdin=exported.out).out == b"OK: %d keys\n" % len(pairs)
     assert {entry.key: entry.value for entry in client.range()} == pairs
     assert run("--json", "export").out == exported.out
@@ -35,7 +35,7 @@ def test_text_stays_text_and_keys_keep_their_time_to_live(run, client, tmp_path)
     assert first == '{"key": "colour", "value": "grün"}'
     expiry = {"ttl": pytest.approx(4700, abs=300), "deadline": ANY}
     assert json.loads(second) == {"key_base64": "/w==", "value_base64": "/g==", **expiry}
-    client.transaction(then=Delete(prefix=""))
+    client.delete_prefix(all=True)
     (tmp_path / "file").write_bytes(b'{"key": "colour", "value": "replaced by a later line"}\r\n\n' + out)
     assert run("import", tmp_path / "file").out == b"OK: 2 keys\n"
     assert (client.get("colour"), client.ttl("colour")) == ("grün".encode(), None)

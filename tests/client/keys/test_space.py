@@ -54,6 +54,33 @@ def test_idle_cluster_evicts_the_excess_of_a_new_quota_and_a_watch_sees_deletion
     assert client.keys("many") == [b"many0"]
 
 
+@pytest.mark.parametrize(
+    "delete",
+    [
+        lambda client: client.delete_prefix(""),
+        lambda client: client.delete_prefix(),
+        lambda client: client.transaction(then=Delete(prefix=b"")),
+        lambda client: client.transaction(otherwise=Delete(prefix="")),
+        lambda client: client.view("").clear(),
+    ],
+)
+def test_deletion_with_an_empty_prefix_is_refused(client, delete):
+    client.set("precious", "1")
+    with pytest.raises(WrongValue, match=r"delete_prefix\(all=True\)"):
+        delete(client)
+    assert client.exists("precious")
+
+
+@slow_test
+def test_all_keys_are_deleted_only_on_explicit_request():
+    with RaftCluster(1) as node, Client(node.addresses) as client:
+        client.set(b"\0", ""), client.set(b"\xff", "")
+        for arguments in {"prefix": "a/", "all": True}, {"all": "false"}:
+            with pytest.raises(WrongType):
+                client.delete_prefix(**arguments)
+        assert client.delete_prefix(all=True) == 2
+
+
 @slow_test
 async def test_clients_that_set_different_quotas_at_once_do_not_restart_the_count_for_ever(addresses, client):
     fill(client, "rivals/", 20_000)
