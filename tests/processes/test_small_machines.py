@@ -208,7 +208,14 @@ def test_the_limits_follow_a_majority_and_doctor_names_the_smaller_member(make_c
         assert [node.whole_log.count("uses MAX_STATE_BYTES = ") for node in cluster.nodes] == [1, 1, 1]
 
 
+@pytest.fixture
+def client_accepts_old_nodes(monkeypatch):
+    """Plain writes work there, which is enough to fill a directory of 1.7.0."""
+    monkeypatch.setattr("raftkv.client.discovery.search.is_too_old", lambda _: False)
+
+
 @long_test
+@pytest.mark.usefixtures("client_accepts_old_nodes")
 def test_a_node_that_is_upgraded_with_1_gb_on_2_gib_keeps_accepting_writes(make_cluster, tmp_path):
     cluster = make_cluster(size=1, is_forked=False)
     new, cluster.program = cluster.program, [str(program_of(RELEASES["1.7.0"], tmp_path / "old"))]
@@ -309,6 +316,7 @@ def test_the_file_of_settings_leaves_the_limits_to_the_machine(make_cluster):
         assert names & {"small_memory", "disk_full", "member_too_small"} == set()
 
 
+@pytest.mark.usefixtures("client_accepts_old_nodes")
 def test_a_directory_of_1_7_that_has_filled_its_disk_recovers(make_cluster, tmp_path):
     cluster = make_cluster(size=1, is_forked=False)
     node, new = cluster[1], cluster.program

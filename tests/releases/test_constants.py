@@ -7,7 +7,10 @@ import pytest
 
 from tests.support.releases import LAST_RELEASE, ROOT, program_of
 
-HARMLESS = {}
+HARMLESS = {
+    "protocol/versions.py: OLDEST_PEER_VERSION": "only decides which version a leader proposes without reports",
+    "protocol/versions.py: LEARNERS_VERSION": "only decided whether a leader proposes a learner",
+}
 """The constants that differ from the last release's, each with the reason why no result and no replicated state depends
 on that, such as `"state/sorting.py: PIECE": "only divides the work"`. Empty it when `LAST_RELEASE` changes."""
 

@@ -101,7 +101,7 @@ def test_job_recovers_from_a_backup_and_a_fourth_pod_joins(pods):
         assert pods.recover(pod, option, f"--confirm={report.split()[-1]}")[0] == 0, report
     pods.wait_for("readinessProbe", ["kv-1"])
     for pod in "kv-0", "kv-2", "kv-3":
-        add = wait_until(lambda pod=pod: pods.start(pod) or re.search(r"ADD \d=\S+\d", pods.log(pod)), "ADD")
+        add = wait_until(lambda pod=pod: pods.start(pod) or re.search(r"MEMBER ADD \d=\S+\d", pods.log(pod)), "ADD")
         pods.administer("-c", add[0])
         pods.wait_for("readinessProbe", [pod])
     assert "successor" in pods.administer("init")
