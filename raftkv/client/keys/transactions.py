@@ -9,7 +9,7 @@ client.transaction(
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from itertools import chain
 from typing import Any, Protocol
@@ -213,13 +213,12 @@ def _comparisons(part: Any) -> list[Compare]:
     return part._as_condition().conditions() if hasattr(part, "_as_condition") else [part.compare()]
 
 
-def with_holds(when: Condition | Iterable[Condition]) -> tuple[list[Condition], Callable[[], bool] | None]:
-    """Return the conditions as a list, and a function for `PendingCall.is_void` that tells whether a lock or job among
-    them has been lost. A lock or job that is lost already is left out: it just makes its condition false."""
+def with_holds(when: Condition | Iterable[Condition]) -> tuple[list[Condition], list[Any]]:
+    """Return the conditions as a list, and the tickets of the locks and jobs among them. A lock or job that is lost
+    already is left out: it just makes its condition false."""
     conditions = _each("when", when, "compare")
     tickets = [part._as_condition() for part in conditions if hasattr(part, "_as_condition")]
-    held = [ticket for ticket in tickets if not ticket.is_void()]
-    return conditions, (lambda: any(ticket.is_void() for ticket in held)) if held else None
+    return conditions, [ticket for ticket in tickets if not ticket.is_void()]
 
 
 def _puts_of(part: Operation) -> list[Put]:

@@ -9,11 +9,13 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
+from itertools import filterfalse
 from typing import Final, Literal, NamedTuple
 
 from raftkv.client.discovery.search import gave_up
 from raftkv.client.errors import Compacted, Error, NotApplied
 from raftkv.client.keys.entries import checked_number
+from raftkv.client.keys.view_keys import is_ticket
 from raftkv.client.runtime.clock import now
 from raftkv.client.runtime.tasks import Signal, spawn
 from raftkv.client.runtime.waiting import NEVER
@@ -49,11 +51,18 @@ class Event(NamedTuple):
 
 class Feed(RemoteWatcher):
     def __init__(
-        self, hub: RemoteWatchHub, key: bytes, end: bytes, revision: int | None, with_previous: bool, with_state: bool
+        self,
+        hub: RemoteWatchHub,
+        key: bytes,
+        end: bytes,
+        revision: int | None,
+        with_previous: bool,
+        with_state: bool,
+        hides_tickets: bool = False,
     ) -> None:
         """Begin at `revision`; None: after all changes that were acknowledged before this call. `with_state`: deliver
         the whole state first if there is no `revision`, and again whenever changes were compacted before this watch
-        received them."""
+        received them. `hides_tickets`: treat the keys of locks as absent, as a view does."""
         super().__init__(key, end, revision or 0, with_previous)
         self.events: deque[Event] = deque()
         self.is_closed = False
@@ -64,6 +73,7 @@ class Feed(RemoteWatcher):
         revision, and drops the events before this one. The reason is that a member reports no progress on a connection
         that has a watch of a future revision."""
         self._with_state = with_state
+        self._hides_tickets = hides_tickets
         self._bytes = 0
         """The size of `events`."""
         self._is_paused = False
@@ -131,7 +141,7 @@ class Feed(RemoteWatcher):
     # ---- called by the hub -------------------------------------------------------------------------------------------
 
     def take(self, events: Iterable[kv.Event]) -> None:
-        self._add(_event(event) for event in events if event.kv.mod_revision >= self._first)
+        self._add(_event(event, self._hides_tickets) for event in events if event.kv.mod_revision >= self._first)
         if self._bytes > _MAX_WAITING_BYTES:
             self._hub.remove(self)
             self._is_paused = True
@@ -153,7 +163,8 @@ class Feed(RemoteWatcher):
         try:
             if reads_state:
                 found = await self._hub.read_state(RangeRequest(key=self.key, range_end=self.end), self.outlasts_outage)
-                self._add(_state(found.kvs, self.next_revision - 1))
+                items = filterfalse(is_ticket, found.kvs) if self._hides_tickets else found.kvs
+                self._add(_state(items, self.next_revision - 1))
                 self.next_revision = found.header.revision + 1
                 self.confirmed_at = began
             else:
@@ -187,28 +198,38 @@ class Feed(RemoteWatcher):
 
 
 def feed_opener(
-    store: RemoteStore, keys: tuple[bytes, bytes], revision: int | None, previous: bool, state: bool
+    store: RemoteStore,
+    keys: tuple[bytes, bytes],
+    revision: int | None,
+    previous: bool,
+    state: bool,
+    hides_tickets: bool = False,
 ) -> Callable[[], Feed]:
     """Return a function that begins a watch. The hub's `Scheduler` has to call it."""
     if revision is not None:
         checked_number("revision", revision)
     # A partial, not a closure: pickling a watch then fails with the store's error.
-    return partial(_open_feed, store, keys, revision, previous, state)
+    return partial(_open_feed, store, keys, revision, previous, state, hides_tickets)
 
 
 def _open_feed(
-    store: RemoteStore, keys: tuple[bytes, bytes], revision: int | None, previous: bool, state: bool
+    store: RemoteStore,
+    keys: tuple[bytes, bytes],
+    revision: int | None,
+    previous: bool,
+    state: bool,
+    hides_tickets: bool,
 ) -> Feed:
-    return Feed(hub_of(store), *keys, revision, previous, state)
+    return Feed(hub_of(store), *keys, revision, previous, state, hides_tickets)
 
 
 def _size(event: Event) -> int:
     return _EVENT_BYTES + len(event.key) + len(event.value or b"") + len(event.previous or b"")
 
 
-def _event(event: kv.Event) -> Event:
+def _event(event: kv.Event, hides_tickets: bool) -> Event:
     previous = event.prev_kv.value if event.HasField("prev_kv") else None
-    if event.type == kv.Event.DELETE:
+    if event.type == kv.Event.DELETE or (hides_tickets and is_ticket(event.kv)):
         return Event("delete", event.kv.key, None, event.kv.mod_revision, previous)
     return Event("put", event.kv.key, event.kv.value, event.kv.mod_revision, previous)
 
