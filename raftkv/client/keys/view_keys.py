@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
 from raftkv.client.arguments import warn_if_pattern
+from raftkv.client.arguments import prefix_to_delete
 from raftkv.client.discovery.search import gave_up
 from raftkv.client.errors import NOT_DONE, NotApplied, WrongValue
 from raftkv.client.keys.entries import Entry, range_request
@@ -93,7 +94,7 @@ async def clear_keys(store: RemoteStore, prefix: bytes) -> None:
     live, that no key is new.
     """
     deadline = monotonic() + store.timeout
-    if (await store.transact(_deletion(prefix, (), None), deadline)).succeeded:
+    if (await store.transact(_deletion(prefix_to_delete(prefix), (), None), deadline)).succeeded:
         return
     found = await read_keys(store, prefix, keys_only=True)
     tickets: set[bytes] = set()
