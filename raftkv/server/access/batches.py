@@ -10,6 +10,7 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
+from raftkv.protocol.field_count import SMALL_REQUEST_BYTES
 from raftkv.protocol.operations import (
     DENIED,
     Code,
@@ -35,7 +36,7 @@ _EXPLAINED: Final = 100
 
 def authorize_batch(caller: Caller, batch: bytes, invalid: Container[int] = ()) -> tuple[bytes, dict[int, str]]:
     """Return a valid batch as it has to enter the log, and position -> reason for the operations that are denied.
-    `invalid` has the positions of operations that are refused anyway. Requests among them are not decoded."""
+    `invalid` has the positions of operations that are refused anyway. Large requests among them are not decoded."""
     session, lowest_pending, codes, fields = decode_fields(batch)
     if not codes.strip(_PLAIN_WRITES) and _may_write_all(caller, fields):
         return batch, {}  # the usual case; the general check creates an object for each key, and is much slower
@@ -44,7 +45,7 @@ def authorize_batch(caller: Caller, batch: bytes, invalid: Container[int] = ()) 
     denied: dict[int, str] = {}
     for position, (code, key, value, expected, sequence) in enumerate(fields):
         operation = Operation(_CODES[code], key, value, expected, sequence)
-        if position in invalid and code == Code.REQUEST:
+        if position in invalid and code == Code.REQUEST and len(value) > SMALL_REQUEST_BYTES:
             operations.append(operation)
             continue
         operations.append(logged := _with_author(with_digest(operation, caller), caller))

@@ -632,3 +632,12 @@ def test_request_with_very_many_fields_is_refused_undecoded(node: FakeNode) -> N
     assert "more than 131072 fields" in client.ask(1, call="RenewLeases", message=message).details
     reply = client.ask(2, get=[b""] * 200_000)
     assert (reply.code, reply.details) == (INVALID, "the request has more than 131072 fields: split it")
+
+
+def test_transaction_with_very_many_fields_is_refused_alone() -> None:
+    limits = replace(LIMITS, max_value_bytes=1 << 20, max_batch_bytes=1 << 20)
+    comparisons = Operation(Code.REQUEST, bytes([RequestKind.TXN]), b"\x0a\x00" * 200_000)
+    with fake_node(limits) as node:
+        reply = Client(node).ask(1, batch=batch(comparisons, Operation(Code.SET, b"k", b"v")))
+    assert reply.statuses == bytes([REFUSED, Status.DONE])
+    assert reply.refused == ["the request has more than 131072 fields: split it"]
