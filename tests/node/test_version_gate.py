@@ -39,27 +39,14 @@ def test_only_the_new_operation_is_refused_until_the_members_are_upgraded(steady
         assert client.incr("n") == 1
 
 
-@pytest.mark.parametrize("reports", [True, False])
-def test_new_cluster_records_its_version_before_it_serves_etcds_api(steady, monkeypatch, reports):
-    """A founder's vote comes before its version. Clients would take the cluster for an old one in between."""
-    asked = []
-    monkeypatch.setattr("raftkv.node.settings._REPORTS_S", 3600)
+def test_new_cluster_serves_without_waiting_for_reports_of_versions(steady, monkeypatch):
     monkeypatch.setattr(steady, "wait_until_settled", lambda: None)
     with monkeypatch.context() as silence:
         silence.setattr(PeerRegistry, "reported_versions", lambda _: {})
         steady.start()
         leader = steady.elect(1)
-        propose = leader._fitting.tick
-        monkeypatch.setattr(leader._fitting, "tick", lambda: asked.append(propose()))
-        wait_until(lambda: asked, "the leader has considered its settings")
-        assert steady.ask(leader, "SET k v").success
-        assert not leader.host.etcd_api_enabled
-        if reports:
-            silence.undo()
-        else:
-            monkeypatch.setattr("raftkv.node.settings._REPORTS_S", 0)
         wait_until(lambda: leader.host.etcd_api_enabled, "etcd's API is served")
-        assert leader.state.cluster_version == (STATE_VERSION if reports else OLDEST_PEER_VERSION)
+        assert leader.state.cluster_version == OLDEST_PEER_VERSION
         with Client([leader.host.membership.address_of(1)], timeout=30) as client:
             assert client.set_async("session", "x", 600).exception() is None
     wait_until(lambda: leader.state.cluster_version == STATE_VERSION, "all members have reported")
@@ -71,13 +58,13 @@ def test_new_cluster_records_its_version_before_it_serves_etcds_api(steady, monk
         (True, 0, 5, {}, [OLDEST_PEER_VERSION]),
         (True, OLDEST_PEER_VERSION, 5, {}, []),
         (True, OLDEST_PEER_VERSION, 5, {2: STATE_VERSION}, [STATE_VERSION]),
-        (False, 0, 5, {}, []),
-        (False, 0, 0, {}, []),
+        (False, OLDEST_PEER_VERSION, 5, {2: STATE_VERSION}, []),
+        (False, 8, 5, {}, [OLDEST_PEER_VERSION]),
+        (False, 0, 0, {}, [OLDEST_PEER_VERSION]),
     ],
 )
-def test_only_a_new_cluster_assumes_a_version(monkeypatch, saw_founding, recorded, revision, reported, proposed):
+def test_only_the_oldest_version_needs_no_reports(saw_founding, recorded, revision, reported, proposed):
     """Member 2 has a vote, and member 3 has never run."""
-    monkeypatch.setattr("raftkv.node.settings._REPORTS_S", 0)
     writes, state = [], SimpleNamespace(cluster_version=recorded, revision=revision, history_limits=None)
     membership = SimpleNamespace(me=1, addresses=dict.fromkeys([1, 2, 3]), incarnations={3: NO_INCARNATION})
     host = SimpleNamespace(state=state, membership=membership, delegate=writes.append)
