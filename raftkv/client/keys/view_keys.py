@@ -10,8 +10,7 @@ import re
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
-from raftkv.client.arguments import warn_if_pattern
-from raftkv.client.arguments import prefix_to_delete
+from raftkv.client.arguments import prefix_to_delete, warn_if_pattern
 from raftkv.client.discovery.search import gave_up
 from raftkv.client.errors import NOT_DONE, NotApplied, WrongValue
 from raftkv.client.keys.entries import Entry, range_request
