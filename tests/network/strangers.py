@@ -20,6 +20,7 @@ from raftkv.doctor.view import look
 from raftkv.protocol.relay import HEADER
 from raftkv.wire import raft_pb2 as wire
 from tests.nemesis.sandbox import furnish, run
+from tests.support.certificates import Authority
 from tests.support.processes import ROOT, Cluster, Node, wait_until
 from tests.support.releases import LAST_RELEASE, program_of
 from tests.support.settings import FAIRLY_STEADY
@@ -226,6 +227,31 @@ def ipv6(directory):
         site.check_each_can_lead()
         run("ip", "route", "replace", "::/0", "dev", "switch", "src", "2001:db8:0:7::1")
         with Client(site.addresses, SECONDS) as client, pytest.raises(NotApplied, match="2001:db8:0:7::1 is not in a"):
+            client.get("k")
+
+
+def tls(directory):
+    """TLS is enabled on a running cluster as the manual says. Then a certificate counts anywhere, and none nowhere."""
+    authority = Authority(directory)
+    alice = authority.issue("alice", names=())
+    login = {"ca": authority.ca, "cert": alice.cert, "key": alice.key}
+    with Site(directory) as site:
+        site.start()
+        for plain in "on", "off":
+            for node in site.nodes:
+                own = authority.issue("node", (f"192.0.2.{node.id}",))
+                files = {"TLS_CERT": own.cert, "TLS_KEY": own.key, "TLS_CA": authority.ca}
+                site.configure(FAIRLY_STEADY | files | {"CLIENT_CERTS": "auto", "PLAIN": plain})
+                node.stop()
+                node.start()
+                with Client(site.addresses, SECONDS, **({} if plain == "on" else login)) as client:
+                    client.set("k", plain)
+        with site.stranger(**login) as client:
+            assert client.get("k") == b"off"
+        with (
+            Client(site.addresses, SECONDS, ca=authority.ca) as client,
+            pytest.raises(NotApplied, match="CLIENT_CERTS"),
+        ):
             client.get("k")
 
 

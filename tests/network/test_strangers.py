@@ -14,7 +14,9 @@ from tests.support.releases import LAST_RELEASE, has_commit
 
 @slow_test
 @pytest.mark.skipif(bool(why_not()), reason=why_not())
-@pytest.mark.parametrize("words", ["members builtin", "members grpcio", "changes", "translation", "ipv6", "upgrade"])
+@pytest.mark.parametrize(
+    "words", ["members builtin", "members grpcio", "changes", "translation", "ipv6", "tls", "upgrade"]
+)
 def test_only_members_and_private_networks_are_served(words, tmp_path):
     if words == "upgrade" and not has_commit(LAST_RELEASE):
         pytest.skip("this checkout lacks the release's commit")
