@@ -12,7 +12,7 @@ from typing import Any
 from raftkv.client.coordination.holds.holding import AsyncHolding
 from raftkv.client.coordination.queues.jobs import AsyncJob
 from raftkv.protocol.lock_keys import HOLDERS, key_of
-from raftkv.protocol.queue_keys import FAILED, JOBS, PRIORITY, TAKEN, split_key
+from raftkv.protocol.queue_keys import CRASH_MARKERS, FAILED, JOBS, PRIORITY, TAKEN, split_key
 from raftkv.raft.types import Entry
 from raftkv.state.record import ttl_of
 from tests.simulation.etcd.committed import REWRITTEN, CommittedChanges, State
@@ -66,8 +66,8 @@ class EverydayRules:
 
     @property
     def left(self) -> list[str]:
-        """What has to disappear by the end."""
-        keys = self._committed.states[-1]
+        """What has to disappear by the end. A crash marker may outlive its job, and expires only after days."""
+        keys = [key for key in self._committed.states[-1] if CRASH_MARKERS not in key]
         return [key.decode() for key in keys if key.startswith((REWRITTEN, EXPIRING)) and FAILED not in key]
 
     # ---- what programs are told --------------------------------------------------------------------------------------
