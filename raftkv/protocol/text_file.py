@@ -12,7 +12,7 @@ import json
 import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from io import BufferedReader, BytesIO, RawIOBase, TextIOWrapper
+from io import BufferedIOBase, BytesIO, TextIOWrapper
 from itertools import count
 from pathlib import Path
 from typing import BinaryIO, Final, cast
@@ -88,22 +88,32 @@ def has_foreign_bytes(line: str) -> bool:
     return re.search("[\udc80-\udcff]", line) is not None
 
 
+class _LineByLine(BufferedIOBase):
+    """Keeps `TextIOWrapper` from closing the source, and from reading past a line: a command on standard input, such as
+    IMPORT, may read the rest itself."""
+
+    def __init__(self, start: bytes, source: BinaryIO) -> None:
+        self._start: bytes | None = start
+        self._source = source
+
+    def readable(self) -> bool:
+        return True
+
+    def read1(self, size: int = -1, /) -> bytes:
+        start, self._start = self._start, None
+        return self._source.readline(size) if start is None else start
+
+
 @contextmanager
 def _as_text(source: BinaryIO) -> Iterator[TextIOWrapper]:
     """Decode the source, and leave it open."""
-    # A second buffer around a pipe would wait until it is full.
-    buffer = source if isinstance(source, BufferedReader) else BufferedReader(cast(RawIOBase, source))
-    encoding = json.detect_encoding(buffer.peek(4)[:4])
-    text = TextIOWrapper(buffer, encoding, "surrogateescape" if encoding.startswith("utf-8") else "strict", "\n")
+    start = cast(BufferedIOBase, source).read1(4)  # `read` would wait on a pipe whose first line is shorter
+    encoding = json.detect_encoding(start)
+    errors = "surrogateescape" if encoding.startswith("utf-8") else "strict"
     try:
-        yield text
+        yield TextIOWrapper(cast(BinaryIO, _LineByLine(start, source)), encoding, errors, "\n")
     except UnicodeDecodeError:
         raise NotText(f"is damaged, or not text: it begins like text in {encoding.upper()}") from None
-    finally:
-        if not source.closed:  # the caller may have closed it before it dropped a generator
-            text.detach()
-            if buffer is not source:
-                buffer.detach()
 
 
 def _cleaned(line: str) -> str:

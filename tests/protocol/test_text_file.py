@@ -56,6 +56,14 @@ def test_line_of_a_pipe_is_read_as_soon_as_it_has_arrived_and_the_pipe_stays_ope
         assert not source.closed
 
 
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
+def test_another_reader_can_continue_after_a_line(encoding):
+    source = io.BytesIO("SET k v\r\nIMPORT\r\nfirst\r\nsecond".encode(encoding))
+    lines = read_lines(source)
+    assert [next(lines), next(lines)] == ["SET k v", "IMPORT"]
+    assert ([*read_lines(source)], [*lines]) == (["first", "second"], [])
+
+
 def test_line_may_have_the_maximum_length_but_no_more(monkeypatch):
     monkeypatch.setattr(text_file, "_PIECE_LENGTH", 4)
     monkeypatch.setattr(text_file, "MAX_LINE_LENGTH", 10)

@@ -45,6 +45,12 @@ def import_(request, run):
     return import_lines
 
 
+def test_import_among_the_commands_of_standard_input_reads_all_further_lines(run, client):
+    lines = lines_of(*({"key": f"app/{number}", "value": "v"} for number in range(1000)))
+    done = run(stdin=b"SET first 1\nIMPORT\n" + lines)
+    assert (done.status, done.out, len(client.keys("app/"))) == (0, b"OK\nOK: 1000 keys\n", 1000)
+
+
 def later(monkeypatch, seconds):
     monkeypatch.setattr("raftkv.cli.commands.importing.time", SimpleNamespace(time=lambda: time.time() + seconds))
 
