@@ -13,7 +13,7 @@ from tests.doctor.test_findings import cluster
 
 
 def differences(*settings, second_version=""):
-    """The third member reports nothing, like one of 1.5.0 with the default numbers."""
+    """The third member has the default numbers, and reports no other settings."""
     members = cluster()
     members[1].reply.version = second_version or members[1].reply.version
     for member, own in zip(members, settings, strict=False):
@@ -77,4 +77,4 @@ def test_node_reports_its_settings(monkeypatch):
     with RaftCluster(1, settings={"CLIENT_CERTS": "off"}) as running:
         [member] = look(running.client()).members
     assert member.reply.examination.other_settings["CLIENT_CERTS"] == "off"
-    assert "CLIENT_CERTS" not in member.settings, "DOCTOR of 1.5.0 would report a difference to its own members"
+    assert "CLIENT_CERTS" not in member.settings, "`settings` has only numbers and switches"

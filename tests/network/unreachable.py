@@ -123,7 +123,6 @@ def _expect_handover(cluster):
 def no_successor(cluster):
     cluster.kill([cluster[3]])
     firewall(1, "tcp dport 7001 drop")
-    assert not any("1.2.0" in each.mend for each in cluster.findings())
     _expect_report(cluster)
     firewall(1, "")
     _expect_recovery(cluster)

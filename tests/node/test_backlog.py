@@ -72,7 +72,7 @@ def move_leader(behind):
 
 
 def relayed_without_timeout(behind):
-    """Clients of 1.3.0 send no `timeout_ms`."""
+    """A program with its own stubs may send no `timeout_ms`."""
     follower = RaftNodeStub(behind.members.channel_to(behind.members.nodes[2]))
     assert follower.TransferLeadership(wire.TransferLeadershipRequest(target=3), 60, [(HEADER, "1")]).success
 

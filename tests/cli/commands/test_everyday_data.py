@@ -3,8 +3,6 @@
 import os
 import re
 
-from raftkv.cli.commands import keys
-
 
 def test_incr_adds_one_or_the_amount(say, values, refusal):
     assert say("INCR n", "INCR n 10", "INCR n -12", "SET word one") == "1\n11\n-1\nOK\n"
@@ -30,8 +28,7 @@ def test_locks_counts_no_holder_of_a_semaphore_as_waiting(say, values, client):
             assert counts() == [("s/holders", 2, 1), ("s/queue", 0, 1)]
 
 
-def test_locks_lists_holders_and_counts_those_who_wait(say, values, client, monkeypatch):
-    monkeypatch.setattr(keys, "_PAGE_KEYS", 2)
+def test_locks_lists_holders_and_counts_those_who_wait(say, values, client):
     with client.lock("jobs/a") as lock, client.lock("b"), client.lease() as waiter:
         client.put(f"jobs/a/{waiter.id:x}", "", lease=waiter)
         client.put("jobs/a/data", "", lease=waiter)

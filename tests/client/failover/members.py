@@ -25,7 +25,6 @@ class Members:
         self.term = 1
         self.revision = 1
         self.commit_s = 0.005
-        """False for nodes up to 1.5.0."""
         self.changes = {}
         """Key -> the revisions at which it was written."""
 
@@ -108,7 +107,7 @@ class Member:
         self.world.after(ELECTION_TIMEOUT_S, self.follow, 0)
 
     def hang_disk_unreported(self):
-        """As in 1.6.0: the member keeps reporting its last role, and responds to pings."""
+        """Until a member notices the hang, it keeps reporting its last role, and responds to pings."""
         self.cluster.lose(self)
 
     def hang_disk(self):

@@ -5,7 +5,6 @@ from uuid import uuid4
 import pytest
 
 from raftkv import AsyncClient, Client, Delete, NotApplied, Put
-from raftkv.api.native import stream_requests
 from raftkv.client.keys import many_keys
 from raftkv.client.store import RemoteStore
 from raftkv.testing import RaftCluster
@@ -17,28 +16,14 @@ def key():
     return uuid4().hex
 
 
-@pytest.fixture(params=["new", "old"])
-def step(request, monkeypatch):
-    """The method with which the client reads from a leader of this release, or from one that lacks "GetMany"."""
-    if request.param == "new":
-        return "get_many"
-
-    async def refuse(*_):
-        raise NotApplied("this version does not have the method", "UNIMPLEMENTED")
-
-    monkeypatch.setattr(RemoteStore, "get_many", refuse)
-    monkeypatch.setattr(many_keys, "MAX_CALLS", 2)
-    return "ranges"
-
-
-def before_each_call(monkeypatch, method, act):
-    original = getattr(RemoteStore, method)
+def before_each_call(monkeypatch, act):
+    original = RemoteStore.get_many
 
     async def call(self, request, *rest):
         await act(request)
         return await original(self, request, *rest)
 
-    monkeypatch.setattr(RemoteStore, method, call)
+    monkeypatch.setattr(RemoteStore, "get_many", call)
 
 
 def test_many_keys_take_a_call_for_each_ten_thousand(client, key, monkeypatch):
@@ -50,12 +35,12 @@ def test_many_keys_take_a_call_for_each_ten_thousand(client, key, monkeypatch):
         if not request.revision:
             sizes.append(len(request.keys))
 
-    before_each_call(monkeypatch, "get_many", count)
+    before_each_call(monkeypatch, count)
     assert client.get_many(keys) == [b"first", *[None] * 24_998, b""]
     assert sizes == [10_000, 10_000, 5000]
 
 
-async def test_values_that_exceed_one_response_are_read_at_one_revision(addresses, key, step, monkeypatch):
+async def test_values_that_exceed_one_response_are_read_at_one_revision(addresses, key, monkeypatch):
     keys, large = [f"{key}/{number}" for number in range(3)], f"{key}/large"
     async with AsyncClient(addresses, timeout=60) as client:
         await client.set(large, bytes(1 << 20))
@@ -64,7 +49,7 @@ async def test_values_that_exceed_one_response_are_read_at_one_revision(addresse
             value = uuid4().hex
             await client.transaction(then=[Put(each, value) for each in keys])
 
-        before_each_call(monkeypatch, step, write)
+        before_each_call(monkeypatch, write)
         missing, *values = await client.get_many([key, *keys, *[large] * 9, keys[0]])
         assert [*map(len, values[3:12])] == [1 << 20] * 9
         del values[3:12]
@@ -81,7 +66,7 @@ async def test_key_that_moves_during_the_steps_is_found_exactly_once(addresses, 
             moves.append(target)
             await client.transaction(then=[Put(each, "here") if each == target else Delete(each) for each in keys])
 
-        before_each_call(monkeypatch, "get_many", move)
+        before_each_call(monkeypatch, move)
         assert await client.get_many(keys) == [None, None, None, b"here"]
 
 
@@ -98,15 +83,12 @@ async def test_read_begins_again_if_its_revision_is_compacted(monkeypatch):
                     for _ in range(20):
                         await client.transaction(then=[Put(each, str(len(revisions))) for each in "ab"])
 
-            before_each_call(monkeypatch, "get_many", write)
+            before_each_call(monkeypatch, write)
             assert await client.get_many(["a", "b"]) == [b"3", b"3"]
 
 
 @slow_test
-@pytest.mark.parametrize("is_old", [False, True])
-def test_user_gets_many_keys_from_a_leader_with_a_low_limit_unless_one_is_denied(is_old, monkeypatch):
-    if is_old:
-        monkeypatch.delitem(stream_requests.CALLS, "GetMany")
+def test_user_gets_many_keys_from_a_leader_with_a_low_limit_unless_one_is_denied(monkeypatch):
     monkeypatch.setattr(many_keys, "_STEP_KEYS", 40)
     keys = [f"ann/{number}" for number in range(100)]
     with RaftCluster(1, users={"root": "secret"}, settings={"MAX_BATCH_OPERATIONS": 30}) as cluster:
