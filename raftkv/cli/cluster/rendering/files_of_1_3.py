@@ -13,16 +13,16 @@ SCRIPTS: Final = {
     "forward.sh": "2fdb4aef896c4f8f52f39d4ed7bb98a8e418d3226d19951af190624d5eb8afef",
 }
 """The digest of the `common_part` of each script of 1.3.0."""
-_REVOCATION_LISTS: Final = r" *- name: RAFTKV_(PEER_)?TLS_CRL\n.*\n"
+_VARIABLES: Final = r" *- name: RAFTKV_((PEER_)?TLS_CRL|TRUSTED_NETWORKS)\n.*\n"
 _MEMORY_LIMIT: Final = r" +limits:\n +memory: .*\n"
 _ADDED: Final = {
     "node.env": r"RAFTKV_(PEER_)?TLS_CRL=.*\n",
     "raftkv.service": r"    timedatectl .*\n    echo .*\n",
     "raftkv-backup.service": r"CapabilityBoundingSet=\n(.*\n)*",
     "compose.yaml": r"    logging:\n(      .*\n)*",
-    "nodes.yaml": rf"({_REVOCATION_LISTS}| +(appProtocol|minReadySeconds): .*\n|      affinity:\n(        .*\n)*)",
+    "nodes.yaml": rf"({_VARIABLES}| +(appProtocol|minReadySeconds): .*\n|      affinity:\n(        .*\n)*)",
     "backup.yaml": rf"(  annotations:\n.*\n| +metadata:\n.*\n +app: raftkv-backup\n|{_MEMORY_LIMIT})",
-    "recover.yaml": f"({_REVOCATION_LISTS}|{_MEMORY_LIMIT})",
+    "recover.yaml": f"({_VARIABLES}|{_MEMORY_LIMIT})",
 }
 
 
