@@ -98,7 +98,7 @@ class NativeApi:
 
     def _identify(self, path: str, request: Message, call: Call) -> Caller:
         if self._callers.is_joining(call) and request in _OF_JOINING:
-            self._callers.admit_member(call)
+            self._callers.admit_member(call, is_joining=True)
             return self._callers.this_member()
         return self._guard.identify(path, call)
 

@@ -215,10 +215,10 @@ class Callers:
             if not (token and self.state.auth.enabled and isinstance(self._user_of(token), str)):
                 raise self._strangers.refuse(call.source, reason)
 
-    def admit_member(self, call: CallCredentials, member: int = 0) -> None:
+    def admit_member(self, call: CallCredentials, member: int = 0, is_joining: bool = False) -> None:
         """Check the source of a call that claims to be a member's. See `Strangers.admit_member`."""
         if self._strangers is not None and not call.is_member:
-            self._strangers.admit_member(call.source, member, self.is_joining(call))
+            self._strangers.admit_member(call.source, member, is_joining)
 
     def _needs_users(self, call: CallCredentials) -> bool:
         return self.needs_init and not call.is_member and call.common_name != ROOT

@@ -108,8 +108,9 @@ class Strangers:
     def admit_member(self, source: Source, member: int = 0, is_joining: bool = False) -> None:
         """Check a member's call that has no member's certificate. Raises RpcError.
 
-        `member` is the caller's id, if it has shown that it knows this cluster. `is_joining`: it only asks who the
-        members are. A former member may do that too, and so learns of its removal.
+        `member` is the caller's id, if it has shown that it knows this cluster. `is_joining`: its request only
+        asks who the members are, whatever its headers claim. A former member may ask that too, and so learns of its
+        removal.
         """
         host = source.host
         if source.lacks_certificate and self.needs_certificates:

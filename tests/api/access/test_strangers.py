@@ -5,6 +5,7 @@ stranger. tests/network/strangers.py has several members, on public addresses.
 """
 
 import http.client
+import json
 import ssl
 import sys
 from contextlib import closing, contextmanager
@@ -18,6 +19,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from raftkv import Client, NotApplied, RaftNode
 from raftkv.api.admission import KINDS
 from raftkv.api.http.gateway import PATHS
+from raftkv.api.ports import OF_MEMBERS
 from raftkv.cli.client import main
 from raftkv.config import NodeConfig
 from raftkv.peers.membership import JOINING, MEMBER_HEADER
@@ -30,7 +32,7 @@ from tests.api.access.test_every_call import NEEDS
 from tests.support.certificates import Authority
 from tests.support.long_tests import slow_test
 from tests.support.nodes import Members
-from tests.support.processes import free_addresses, free_port
+from tests.support.processes import free_addresses, free_port, wait_until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs a second loopback address")
 
@@ -71,10 +73,10 @@ def details_of(members, path, token=""):
     return outcome_of(members.channel_to(members.leader()), path, b"", token)[1]
 
 
-def fetch(members, path, method="GET", source="127.0.0.1", **headers):
+def fetch(members, path, method="GET", source="127.0.0.1", body="{}", **headers):
     address = members.config.http_listen or members.addresses[1]
     with closing(http.client.HTTPConnection(address, timeout=30, source_address=(source, 0))) as connection:
-        connection.request(method, path, "{}" if method == "POST" else None, headers)
+        connection.request(method, path, body if method == "POST" else None, headers)
         response = connection.getresponse()
         return response.status, response.read().decode()
 
@@ -102,6 +104,31 @@ def test_header_of_a_joining_node_lends_no_trust(closed):
     status = closed.channel_to(closed.leader()).unary_unary("/RaftNode/Status")
     with pytest.raises(grpc.RpcError, match="neither a member's address nor in a trusted network"):
         status(b"", 30, [(MEMBER_HEADER, JOINING)])
+
+
+def test_address_of_a_former_member_may_only_ask_who_the_members_are(tmp_path):
+    """Its provider may have given the address to a stranger."""
+
+    def change(action, **request):
+        status, text = fetch(members, f"/v3/cluster/member/{action}", "POST", "127.0.0.2", json.dumps(request))
+        assert status == 200, text
+        return json.loads(text)
+
+    def details_for_joining(path):
+        call = members.channel_to(members.leader()).stream_stream(path)
+        try:
+            next(call(iter([b""]), 30, [(MEMBER_HEADER, JOINING)]))
+        except grpc.RpcError as error:
+            return error.details()
+        return ""
+
+    with closed_node(tmp_path) as members:
+        added = change("add", peerURLs=[f"http://127.0.0.1:{free_port()}"], isLearner=True)["member"]
+        wait_until(lambda: "127.0.0.1" in members.leader()._member_hosts._former, "the node has noted the address")
+        change("remove", ID=added["ID"])
+        wait_until(lambda: fetch(members, "/metrics")[0] == 403, "the address is no longer trusted")
+        assert details_for_joining("/RaftNode/Status") == ""
+        assert [path for path in sorted(OF_MEMBERS) if "TRUSTED_NETWORKS" not in details_for_joining(path)] == []
 
 
 def test_library_names_the_setting_and_the_log_has_few_lines(tmp_path, caplog):
