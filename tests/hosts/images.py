@@ -9,7 +9,7 @@ import shutil
 from tests.hosts.cache import cached, execute, release, this_tree
 from tests.hosts.hosts import FOR_CONTAINERS, Network
 
-IMAGE = "registry.example.com/raftkv:1"
+IMAGE = "registry.example.com/raftkv:2.0.0"
 """That of this tree, by the name that the manual gives it."""
 OLD_IMAGE = "registry.example.com/raftkv:1.10.0"
 
