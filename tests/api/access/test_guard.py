@@ -17,6 +17,7 @@ from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.sockets.accounts import MEMBERS
 from raftkv.rpc.sockets.ports import SHARED
+from raftkv.rpc.sockets.sources import Source
 from raftkv.server.access.callers import Caller, Callers, proof_of_membership
 from raftkv.server.leases.service import NEEDS_LOGIN
 from raftkv.server.server import Server
@@ -58,6 +59,7 @@ class Call:
 
     is_member = False
     port = SHARED
+    source = Source("127.0.0.1")
     account = MEMBERS
     request = SimpleNamespace(fields={})
 
