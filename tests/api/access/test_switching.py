@@ -133,7 +133,7 @@ def test_change_of_users_by_a_lagging_member_fails_once_authentication_is_on(is_
     )
     kv_backend = backend.Backend(host, SimpleNamespace(flush=lambda: None), timeout=10.0)
     kv = KV(kv_backend, sorter=None, run_in_background=None, max_operations=128)
-    users = UserService(kv, kv_backend, tokens=None, passwords=None)
+    users = UserService(host, kv, kv_backend, tokens=None, passwords=None, run_in_background=None)
     users.change(rpc.AuthUserAddRequest(name="eve", options={"no_password": True}), UNCHECKED, replies.append)
     assert ("eve" in machine.auth.users) == (not is_enabled)
     assert ([reply.kind for reply in replies if isinstance(reply, RpcError)] == [OLD_AUTH_REVISION]) == is_enabled
