@@ -6,6 +6,8 @@ a sandbox, which vanishes with it.
 
 from __future__ import annotations
 
+import shutil
+import signal
 import subprocess
 import sys
 from contextlib import contextmanager, suppress
@@ -27,6 +29,7 @@ from tests.support.settings import FAIRLY_STEADY
 
 SECONDS = 60.0
 STRANGER, COLLEAGUE = "198.51.100.7", "10.1.2.3"
+SMALL_LOG = {"SEGMENT_BYTES": 4096, "SNAPSHOT_LOG_BYTES": 4096, "KEPT_LOG_BYTES": 1}
 
 
 class Site(Cluster):
@@ -146,6 +149,34 @@ def relay_ends_with_authentication(site):
         root.users.disable(force=True)
         with pytest.raises(NotApplied, match="TRUSTED_NETWORKS"):
             root.get("k")
+
+
+def snapshot(directory, transport):
+    """A member that has lost its directory gets a snapshot, and votes when the leader dies."""
+    with Site(directory, TRANSPORT=transport, **SMALL_LOG) as site:
+        if transport == "builtin":
+            for id in 2, 3:
+                site.ip(id, f"address add 203.0.113.{id} dev eth0")
+                site.ip(id, f"route replace default dev eth0 src 203.0.113.{id}")
+        site.start()
+        site.lead(2)
+        site[3].stop()
+        shutil.rmtree(site[3].data_dir)
+        client = site.client(SECONDS)
+
+        def is_compacted():
+            client.set("k", bytes(4096))
+            return max(row.first_log_index for row in client.status() if row.id == 2) > 10
+
+        wait_until(is_compacted, "the leader has dropped its first entries", SECONDS)
+        site[3].start()
+        site.wait_voter(client, site[3])
+        site.lead(3)
+        site.lead(2)
+        site[2].terminate(signal.SIGKILL)
+        client.set("k", "after the election")
+        site.check_closed()
+        assert not any("a member's call" in node.log for node in site.nodes)
 
 
 def changes(directory):

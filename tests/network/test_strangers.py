@@ -5,6 +5,7 @@ import sys
 
 import pytest
 
+from raftkv.rpc.transports import TRANSPORTS
 from tests.nemesis import sandbox
 from tests.network.test_translation import why_not
 from tests.support.long_tests import slow_test
@@ -15,7 +16,11 @@ from tests.support.releases import LAST_RELEASE, has_commit
 @slow_test
 @pytest.mark.skipif(bool(why_not()), reason=why_not())
 @pytest.mark.parametrize(
-    "words", ["members builtin", "members grpcio", "changes", "translation", "ipv6", "tls", "upgrade"]
+    "words",
+    [
+        *(f"{scenario} {transport}" for scenario in ("members", "snapshot") for transport in TRANSPORTS),
+        *("changes", "translation", "ipv6", "tls", "upgrade"),
+    ],
 )
 def test_only_members_and_private_networks_are_served(words, tmp_path):
     if words == "upgrade" and not has_commit(LAST_RELEASE):
