@@ -3,9 +3,10 @@
 Such a member still writes to its open files, but no restart will find them. It tells the leader, which then commits
 only what a quorum of the other voters has. If too few of those respond, the driver has to refuse clients' writes.
 
-The members' memory may then be the last copy of the data, so reads must go on. The leader stays, because a member
-without a directory cannot store a vote, and would stop. It also counts all members again, because a read of an expired
-key waits for an entry. The driver must acknowledge no write that is committed in this way (`Member.unstored_index`).
+The members' memory may then be the last copy of the data, so reads must go on. A member without a directory cannot
+store a new term, and would stop. So it takes no part in elections, and the leader stays. The leader also counts all
+members again, because a read of an expired key waits for an entry. The driver must acknowledge no write that is
+committed in this way: a leader knows them by `Member.unstored_index`, and a follower by `refuses_writes`.
 """
 
 from __future__ import annotations
@@ -21,6 +22,9 @@ from raftkv.raft.tracker.quorum import is_quorum
 
 NO_MAJORITY: Final = "no majority of the members can store writes, since a data directory was deleted or moved"
 _LOST: Final = Durability.LOST  # a constant, because reading a member of an Enum calls a function
+_MOST_UNANSWERED_ROUNDS: Final = 600
+"""After this many rounds without a quorum, even a leader that nobody can replace steps down, since its reads would pile
+up. Unlike seconds, rounds do not pass while the leader itself is paused."""
 
 # ---- the leader ------------------------------------------------------------------------------------------------------
 
@@ -35,12 +39,26 @@ def with_directories(member: Member, leader: Leader, ids: Iterable[int]) -> list
 
 
 def can_store(member: Member, leader: Leader) -> bool:
-    """Whether the voters that respond and have their directories are a quorum. True if no directory is lost."""
+    """Whether a quorum of voters respond, have their directories, and have stored the writes that were committed
+    without them. True if no directory is lost."""
     if not leader.durability:
         return True
     since = member.now - member.election_timeout
-    responding = [peer for peer in leader.progress if leader.rounds.has_responded_since(peer, since)]
-    return is_quorum(member.configuration.voters, with_directories(member, leader, [member.id, *responding]))
+    able = [
+        peer
+        for peer, progress in leader.progress.items()
+        if leader.rounds.has_responded_since(peer, since) and progress.match_index >= leader.refused_after
+    ]
+    return is_quorum(member.configuration.voters, with_directories(member, leader, [member.id, *able]))
+
+
+def outlasts_silence(member: Member, leader: Leader) -> bool:
+    """Whether the leader stays although no quorum responds, because too few voters have directories to elect any."""
+    voters = member.configuration.voters
+    return (
+        not is_quorum(voters, with_directories(member, leader, [member.id, *leader.progress]))
+        and leader.rounds.current - leader.rounds.acknowledged_by_quorum(voters) < _MOST_UNANSWERED_ROUNDS
+    )
 
 
 def review_durability(member: Member, leader: Leader) -> None:
@@ -50,6 +68,8 @@ def review_durability(member: Member, leader: Leader) -> None:
     leader.durability = Durability.REDUCED if is_any_lost else Durability.FULL
     if not can_store(member, leader):
         leader.durability = Durability.LOST
+        if before is not Durability.LOST:
+            leader.refused_after = member.log.last_index
     if is_any_lost:
         leader.quorum_first.send_to_all()  # the fastest followers may no longer be enough
     _note_change(member, before, leader.durability)

@@ -113,7 +113,7 @@ def _may_start_election(member: Member) -> bool:
     can win (dissertation, 4.2.2)."""
     if member.is_removal_committed:
         return False
-    if member.abstains or (member.is_listening and not member.log.last_index):
+    if member.abstains or member.has_lost_directory or (member.is_listening and not member.log.last_index):
         return False
     if member.id in member.configuration.voters:
         return member.has_vote
@@ -167,7 +167,7 @@ def handle_request_vote(member: Member, request: RequestVote) -> None:
 
 
 def _has_vote_for(member: Member, request: RequestVote) -> bool:
-    if member.abstains:
+    if member.abstains or member.has_lost_directory:
         return False
     if request.voter_incarnation:
         return request.voter_incarnation == member.incarnation

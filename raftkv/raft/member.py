@@ -191,6 +191,8 @@ class Leader:
     """How many transfers it has begun for that reason."""
     next_handover_at: float = -math.inf
     durability: Durability = Durability.FULL
+    refused_after: int = 0
+    """Where the log ended when this leader last began to refuse writes (durability.py)."""
 
     def log_time(self, now: float) -> int:
         """The log time for an entry that is appended now, in milliseconds. It stands still until `serve_from`,

@@ -134,3 +134,50 @@ def test_leader_of_1_10_commits_only_with_followers_that_have_their_directories(
     read = cluster.read_key(1, b"k")
     cluster.run(0.1)
     assert read.outcome == Served(b"v")
+
+
+@pytest.mark.parametrize("paused", [[1], [2, 3], [1, 2, 3]])
+@pytest.mark.parametrize("deleted", [[1, 2], [2, 3], [1, 2, 3]])
+def test_leader_that_nobody_can_replace_outlasts_a_pause(deleted, paused):
+    cluster = led_by_1()
+    assert write(cluster) is Applied
+    delete(cluster, *deleted)
+    for id in paused:
+        cluster.pause(id)
+    cluster.run(20)
+    for id in paused:
+        cluster.resume(id)
+    cluster.run(5)
+    assert cluster.max_term() == 1
+    read = cluster.read_key(1, b"k")
+    cluster.run(0.1)
+    assert read.outcome == Served(b"v")
+
+
+def test_leader_that_nobody_can_replace_steps_down_after_a_long_silence():
+    cluster = delete(led_by_1(), 2, 3)
+    cluster.isolate(1)
+    assert cluster.run_until(lambda: not cluster.members[1].leads, within=120)
+
+
+def test_majority_with_directories_replaces_an_isolated_leader():
+    cluster = delete(led_by_1(), 1)
+    cluster.isolate(1)
+    cluster.run(3)
+    assert not cluster.members[1].leads
+    assert cluster.serving().id != 1
+
+
+def test_followers_distrust_commits_until_a_majority_has_stored_the_writes_among_them():
+    """A follower acknowledges a forwarded write when it applies it, unless it knows that writes are refused."""
+    cluster = delete(led_by_1(), 2)
+    cluster.crash(3)
+    assert write(cluster) is Unknown
+    network = cluster.network
+    cluster.network = lambda sent: () if sent.recipient == 3 and getattr(sent, "entries", ()) else network(sent)
+    cluster.start(3)
+    cluster.run(1)
+    assert cluster.members[2].replica.refuses_writes()
+    cluster.network = network
+    assert cluster.run_until(lambda: not cluster.members[2].replica.refuses_writes())
+    assert write(cluster) is Applied
