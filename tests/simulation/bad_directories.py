@@ -1,4 +1,4 @@
-"""Wipes, damages, rolls back and copies the data directories of a minority. The cluster has to heal by itself.
+"""Wipes, deletes, damages, rolls back and copies the data directories of a minority. The cluster has to heal by itself.
 
 A fault comes at any moment, or at the worst one: a bare majority has acknowledged the latest writes, all of it but the
 victim is switched off, and the victim is left alone with the members that lack those writes.
@@ -55,7 +55,9 @@ class BadDirectories:
     def _inject(self) -> None:
         context, rng = self._context, self._rng
         fault, leader, steps = rng.choice(self._faults), context.leader(), 2 * self._pace * rng.random()
-        if leader is not None and rng.random() < 0.4 and self._leave_alone(fault, leader):
+        if fault is Fault.DELETION:
+            self._delete(context.victim())
+        elif leader is not None and rng.random() < 0.4 and self._leave_alone(fault, leader):
             steps += 9
         else:
             members = [self._members[id] for id in sorted(self._checks.configuration.members)]
@@ -109,6 +111,18 @@ class BadDirectories:
         if fault is Fault.CLONE:
             return partial(self._start_clone, Clone(self._context.world, self._context.network, victim), victim)
         return partial(self._roll_back, victim, victim.disk.copy(), self._checks.copy_of(victim.id))
+
+    def _delete(self, victim: Member) -> None:
+        """The process runs on for a while. Mostly another member is down for a part of that time."""
+        context, rng = self._context, self._rng
+        if not victim.is_up or victim.is_harmed or not self._may_harm(victim):
+            return
+        context.say(Fault.DELETION, f"deletes {victim.name}'s directory")
+        victim.delete_directory()
+        if rng.random() < 0.7:
+            other = rng.choice([member for member in self._members.values() if member is not victim])
+            context.in_steps(3 * rng.random(), other.crash, False)
+        context.in_steps(12 * rng.random(), victim.stop_if_deleted)
 
     def _start_clone(self, clone: Clone, original: Member) -> None:
         self._context.say(Fault.CLONE, f"starts a copy of {original.name}'s directory at another address")

@@ -79,6 +79,7 @@ class FaultInjector:
             member.disk.end_faults()
             member.disk.restore()
             member.resume()
+            member.stop_if_deleted()
             member.put_in_its_disk()
             member.start()
 

@@ -36,6 +36,8 @@ class LeaderChecks(ObservedMembers):
         if raft.current_term < view.term:
             raise Violation(f"n{member} goes back from term {view.term} to {raft.current_term}")
         view.term = raft.current_term
+        if raft.has_lost_directory and view.stored_index is None:
+            view.stored_index = len(view.durable)
         if isinstance(raft.role, Leader):
             view.matches = {peer: match for peer, match in view.matches.items() if peer in raft.role.progress}
             self._check_leader(member, view, raft.role)
@@ -47,6 +49,11 @@ class LeaderChecks(ObservedMembers):
                 raise Violation(f"n{member} has let go of term {view.lease.term}, and holds a lease in it again")
             if view.lease is not None and self._trusts_clocks:
                 self._check_lease(member, view)
+
+    def acknowledging(self, member: int, index: int) -> None:
+        """The member tells a client that the entry is applied."""
+        if index in self.unstored:
+            raise Violation(f"n{member} acknowledges entry {index}, which no majority with directories had stored")
 
     def _check_leader(self, member: int, view: View, role: Leader) -> None:
         if view.leads_term != view.term:
@@ -134,11 +141,20 @@ class LeaderChecks(ObservedMembers):
             for entry in log.entries(len(self.committed) + 1, index, 1 << 60):
                 self.committed.append(entry)
                 self.committed_in[entry.index] = replica.raft.current_term
+                if not any(self._is_stored(entry, configuration) for configuration in configurations):
+                    self._world.count("storage", "entries committed thanks to a deleted directory")
+                    self.unstored.add(entry.index)
                 self._check_configuration(entry)
         if log.term(index) != self.committed[index - 1].term:
             ours = describe_entry(log.entries(index, index, 0)[0])
             theirs = describe_entry(self.committed[index - 1])
             raise Violation(f"n{member} commits {ours}, but another has committed {theirs}")
+
+    def _is_stored(self, entry: Entry, configuration: Configuration) -> bool:
+        """Whether a majority remains without the voters that have got the entry after they had noticed a deletion."""
+        views = self._with_votes(configuration)
+        late = {id for id, view in views.items() if view.stored_index is not None and view.stored_index < entry.index}
+        return not late or is_majority(configuration.voters, {*self._holders_of(entry.position, configuration)} - late)
 
     def _configurations_at_commit(self, replica: Replica) -> list[Configuration]:
         """The configurations whose majority can have committed what this replica commits. For a leader, that is the

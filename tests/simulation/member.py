@@ -42,7 +42,9 @@ from raftkv.raft.messages import (
 from raftkv.raft.stalls import LIKELY_CAUSE
 from raftkv.raft.types import Configuration, Entry, EntryKind, Proposal
 from raftkv.replica.inputs import (
+    Applied,
     ConfigurationChange,
+    DirectoryLost,
     Input,
     NotLeader,
     NotTransferred,
@@ -224,6 +226,7 @@ class Member:
         """How many transfer requests are pending."""
         self._in_round = False
         self._may_stop_reader = False
+        self._is_deleted = False
 
     @property
     def is_up(self) -> bool:
@@ -507,13 +510,28 @@ class Member:
         elif power_lost:
             self._lose_power()
 
+    def delete_directory(self) -> None:
+        """The process goes on writing to its open files, which the next process will not find."""
+        self._is_deleted = self.is_harmed = True
+        self.bring(DirectoryLost())
+
+    def stop_if_deleted(self) -> None:
+        if self._is_deleted:
+            self.crash(power_lost=False)
+
+    def need_new_file(self) -> None:
+        """End the process if its directory is deleted."""
+        if self._is_deleted:
+            self._crash = Crashed("a new file in a deleted directory", power_lost=False, in_the_middle=False)
+            raise self._crash
+
     def _end(self, how: str, power_lost: bool) -> None:
         self._note(how + (", power lost" if power_lost else ""))
         self._world.count("crashes", "power lost" if power_lost else "process")
         if self.replica is not None and self.replica.raft.is_sync_deferred:
             self._world.count("crashes", "while a sync was deferred")
         self.state = State.DOWN
-        callers, changes = list(self._callers), list(self._changes)
+        callers, changes, is_deleted = list(self._callers), list(self._changes), self._is_deleted
         if self._service is not None:
             self._service.end()
         self.checks.ended(self.id)
@@ -528,6 +546,8 @@ class Member:
                 self._world.after(self._plan.network_delay, self._network.lost[caller.client], self.name, caller.call)
         if power_lost:
             self._lose_power()
+        if is_deleted:
+            self.disk.exchange()
         self.ended(self)
 
     def _lose_power(self) -> None:
@@ -873,6 +893,9 @@ class Member:
         if caller not in self._callers:
             raise Violation(f"{self.name} responds twice: {describe(caller.call)}")
         del self._callers[caller]
+        if isinstance(outcome, Applied):
+            assert self.replica is not None
+            self.checks.acknowledging(self.id, self.replica.machine.applied_index)
         path = caller.path if isinstance(outcome, Served) else ""
         self._network.send(self.name, caller.client, Response(caller.call.number, outcome, path), self._latency)
 

@@ -72,6 +72,8 @@ class View:
     commit_remembered: int = 0
     commit_marked: int = 0
     """The highest index that it has written to its commit mark, which a power loss may undo."""
+    stored_index: int | None = None
+    """Where its log ended when it had noticed that its directory is deleted; None: it has not."""
     under_way: UnfinishedPersist | UnfinishedAdoption | None = None
     has_run: bool = False
     """Whether a process has started on this disk."""
@@ -131,6 +133,8 @@ class ObservedMembers:
         """(index, term) -> the term of the entry before, and the entry."""
         self.committed: list[Entry] = []
         """Every entry that any member has considered committed. It must stay committed."""
+        self.unstored: set[int] = set()
+        """The indexes of the entries that were committed only thanks to deleted directories."""
         self.committed_in: dict[int, int] = {}
         """Index -> the term of the first member that considered it committed; the entry's own term if none was seen."""
         self._released: set[tuple[int, int]] = set()

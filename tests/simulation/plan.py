@@ -61,10 +61,12 @@ class Fault(Enum):
     FLIP_ANYWHERE = "flipped bit in any file"
     TRUNCATION = "truncated file"
     MISSING_FILE = "missing file"
+    DELETION = "directory deleted under a process"
 
 
 OF_MESSAGES = (Fault.DROP, Fault.DUPLICATE, Fault.REORDER, Fault.SLOW)
-OF_DIRECTORIES = (Fault.WIPE, Fault.ROLLBACK, Fault.CLONE, Fault.FLIP_ANYWHERE, Fault.TRUNCATION, Fault.MISSING_FILE)
+_OF_FILES = (Fault.FLIP_ANYWHERE, Fault.TRUNCATION, Fault.MISSING_FILE)
+OF_DIRECTORIES = (Fault.WIPE, Fault.ROLLBACK, Fault.CLONE, *_OF_FILES, Fault.DELETION)
 _ON_OCCASION = (Fault.STOP_READER, Fault.NEW_LEADER, Fault.STOP_HINT)
 """These happen on occasions of their own: a read without the lock, an election, and at any time."""
 INJECTED = tuple(fault for fault in Fault if fault not in (*OF_MESSAGES, *OF_DIRECTORIES, *_ON_OCCASION))
@@ -105,6 +107,8 @@ WRONG_MTU_EVERY, WRONG_MTU_FROM = 13, 2_000_100
 """Likewise for links that lose large packets, and deliver heartbeats."""
 FIREWALLS_EVERY, FIREWALLS_FROM = 13, 2_013_106
 """Likewise for members that nobody can connect to, while their own connections work."""
+DELETIONS_FROM: Final = 2_026_000
+"""From this seed on, the faults of directories include a deletion while the process runs."""
 VIOLATED_DRIFT: Final = 0.4
 """By what fraction a clock may run too fast or too slow if `Plan.drift_violated`."""
 BATCHING_FROM: Final = 2_000_000
@@ -342,7 +346,7 @@ def _with_bad_directories(plan: Plan, rng: random.Random) -> Plan:
     """In some runs data directories are lost, damaged, put back or copied. It has a random generator of its own."""
     if plan.seed < BAD_DIRECTORIES_FROM or plan.founders < 3 or rng.random() > 0.5:
         return plan
-    kinds = list(OF_DIRECTORIES)
+    kinds = [kind for kind in OF_DIRECTORIES if kind is not Fault.DELETION or plan.seed >= DELETIONS_FROM]
     if plan.has_etcd_clients or plan.programs:
         kinds.remove(Fault.ROLLBACK)  # their checks can't go on after a lost write
     others = plan.faults if rng.random() < 0.75 else plan.faults & {*OF_MESSAGES, Fault.MEMBERSHIP}

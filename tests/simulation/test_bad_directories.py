@@ -12,14 +12,15 @@ from raftkv.raft.core import Raft
 from raftkv.raft.log import Diverged
 from raftkv.raft.types import Configuration
 from raftkv.replica.comparison import Comparison
-from tests.simulation.plan import BAD_DIRECTORIES_FROM, OF_DIRECTORIES, Fault, draw
+from tests.simulation.plan import BAD_DIRECTORIES_FROM, DELETIONS_FROM, OF_DIRECTORIES, Fault, draw
 from tests.simulation.simulation import Report, simulate
 from tests.simulation.summary import replay_command, summarize
 from tests.support.long_tests import long_test, slow_test
 
 
 def runs_with(fault: Fault, most: int) -> Iterator[Report]:
-    return map(simulate, islice((seed for seed in count(BAD_DIRECTORIES_FROM) if draw(seed).has(fault)), most))
+    first = DELETIONS_FROM if fault is Fault.DELETION else BAD_DIRECTORIES_FROM
+    return map(simulate, islice((seed for seed in count(first) if draw(seed).has(fault)), most))
 
 
 def is_found(fault: Fault, *texts: str) -> bool:
@@ -72,3 +73,9 @@ def test_a_loss_that_nobody_reports_is_found(monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setattr(Raft, "step", ignore_leader)
     monkeypatch.setattr(Comparison, "tick", lambda comparison, now: None)
     assert is_found(Fault.ROLLBACK, "nobody says so", "silently replaces")
+
+
+@long_test
+def test_a_deleted_directory_that_counts_as_a_copy_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftkv.raft.durability.with_directories", lambda member, leader, ids: list(ids))
+    assert is_found(Fault.DELETION, "no majority with directories")

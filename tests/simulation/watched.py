@@ -54,6 +54,8 @@ class WatchedStorage(Storage):
         self._member = member
 
     def persist(self, hard_state: HardState | None, entries: Sequence[Entry], commit_index: int) -> None:
+        if hard_state is not None:
+            self._member.need_new_file()
         self._member.checks.persisting(self._member.id, hard_state, entries, commit_index)
         before = self._member.latency
         super().persist(hard_state, entries, commit_index)
