@@ -356,6 +356,13 @@ class Call(Http2Stream):
             connection.http2.send_plain(self, head, data, is_last, self.end if is_last else sent, is_partial)
         connection.push()
 
+    def send_interim(self, head: bytes) -> None:
+        """Send the headers of an informational response (1xx). Only before the final response has begun."""
+        connection = self._connection
+        with connection.lock:
+            connection.http2.send_interim(self, head)
+        connection.push()
+
     def finish(self, code: StatusCode = StatusCode.OK, details: str = "", had_no_effect: bool = False) -> None:
         """End the call. Earlier messages that still wait are sent first."""
         if not self.is_ending:

@@ -46,7 +46,8 @@ _MAX_PIPELINED_BYTES: Final = 1 << 20
 has responded."""
 _TOO_MANY: Final = "429 Too Many Requests"
 _TLS_HANDSHAKE: Final = b"\x16\x03"
-_HTTP1: Final = tuple(f"{method} ".encode() for method in ("GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "PATCH"))
+_METHODS: Final = "GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "PATCH"
+_HTTP1: Final = tuple(f"{empty_line}{method} ".encode() for empty_line in ("", "\r\n") for method in _METHODS)
 """How a request of HTTP/1.1 begins."""
 PROBES: Final = {path: f"RAFTKV PROBE {path}\n".encode() for path in ("/livez", "/readyz")}
 """Path of a health check -> the bytes that a program on the server's machine sends to request that page. This works
@@ -87,7 +88,8 @@ class ConnectionHost(Protocol):
         """Why a gRPC call is not served at a port for this audience; empty if it is."""
 
     def speak_http1(self, connection: ServerConnection) -> Receiver:
-        """Return the handler for an HTTP/1.1 client. It gets the bytes as they arrive."""
+        """Return the handler for an HTTP/1.1 client. It gets the bytes as they arrive. If it has a method
+        `half_closed`, that is called when the client sends no more, and the connection stays open until `leave`."""
 
     def note_bug(self, bug: Exception) -> None:
         """Report an exception that a request caused. The caller then closes the client's connection."""
@@ -205,6 +207,8 @@ class ServerConnection(Http2Connection):
         self._is_responding = False
         self._is_paused = False
         """Whether the connection is not read, because its HTTP/1.1 request waits at the `RequestGate`."""
+        self._is_half_closed = False
+        """The HTTP/1.1 client sends no more, but may still read its responses (RFC 9112, section 9.6)."""
 
     def fileno(self) -> int:
         return self.socket.fileno()
@@ -251,7 +255,10 @@ class ServerConnection(Http2Connection):
         is_greeted = self.speaks_http2 and not self._is_leaving
         if silence < silence_s or (is_greeted and not self.has_calls and not self.out.is_blocked):
             return
-        if not is_greeted:
+        if self._is_half_closed:
+            if silence > 2 * silence_s:  # a client that has gone looks the same
+                self.submit(self.end)
+        elif not is_greeted:
             may_end = self._is_leaving or not (self._is_responding or self._is_paused or self._has_unread())
             if silence > 2 * silence_s and may_end:
                 self.break_off()
@@ -336,6 +343,8 @@ class ServerConnection(Http2Connection):
     def _shut(self) -> None:
         with suppress(OSError):
             self.socket.shutdown(socket.SHUT_WR)
+        if self._is_half_closed:
+            self.submit(self.end)
 
     def _await_writable(self) -> None:
         loop = self.loop
@@ -346,11 +355,11 @@ class ServerConnection(Http2Connection):
     def _watch_writing(self, loop: Loop) -> None:
         # If the connection is moving, `_arrive` calls this method again in the next loop.
         if loop is self.loop and not self._is_moving and not self._is_closed:
-            loop.watch_writing(self, self.out.is_blocked, not self._is_paused)
+            loop.watch_writing(self, self.out.is_blocked, not (self._is_paused or self._is_half_closed))
 
     def can_write(self) -> None:
         self.heard_at = time.monotonic()  # the client reads, even if its response to a ping takes long
-        self.loop.watch_writing(self, False, not self._is_paused)
+        self.loop.watch_writing(self, False, not (self._is_paused or self._is_half_closed))
         self.resume()
 
     def can_read(self, now: float) -> None:
@@ -360,9 +369,10 @@ class ServerConnection(Http2Connection):
         except BlockingIOError:
             return
         except OSError:
-            data = b""
-        if not data:
             self.end()
+            return
+        if not data:
+            self._take_end_of_input()
             return
         self.received_bytes += len(data)
         # Only for members: a client could send thousands of requests at once, and delay the others.
@@ -392,6 +402,15 @@ class ServerConnection(Http2Connection):
                 self.push()
             else:  # only acknowledgements: sent after the loop's work, which may add a response to them
                 loop.after_work.append(self.push)
+
+    def _take_end_of_input(self) -> None:
+        half_closed = getattr(self._plain, "half_closed", None)
+        if half_closed is None or self._is_half_closed or self.is_broken:
+            self.end()
+            return
+        self._is_half_closed = True
+        self._watch_writing(self.loop)
+        self.call(self.leave if self._is_leaving else half_closed)
 
     def call(self, function: Callable[..., None], *arguments: Any) -> None:
         """Call the function. An exception in it ends only this client's connection."""

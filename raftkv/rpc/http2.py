@@ -276,6 +276,11 @@ class Http2(Generic[S]):
         self._wait(stream, _Piece(data, b"" if is_last else None, sent, is_partial))
         self._advance(stream)
 
+    def send_interim(self, stream: S, head: bytes) -> None:
+        """Send a header block that precedes the response."""
+        if not stream.is_ending:
+            self.out.write(self._header_frame(stream.id, 0, head))
+
     def end(self, stream: S, end: bytes, sent: Sent) -> None:
         """End the stream without another message, after those that wait in it."""
         if stream.is_ending:

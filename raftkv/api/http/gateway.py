@@ -77,6 +77,8 @@ _FIELD_TYPES: Final = {
 }
 """Type of a field -> its name in etcd's errors, and the types of its values in JSON. Each enum has its own name."""
 PREFIXES: Final = ("/v3/", "/v3beta/")
+_ENDLESS: Final = frozenset(["Watch", "Observe", "Lock", "Campaign"])
+"""The methods whose calls may last until their client cancels them."""
 
 _HTTP_STATUSES: Final = {
     **dict.fromkeys((3, 9, 11), 400),
@@ -109,12 +111,13 @@ class Gateway:
         path = PATHS.get(request.path.split("/", 2)[2], "")
         method = self.find(f"/{path}")
         if request.method != "POST":
-            response.respond(405, b'{"code":12,"message":"Method Not Allowed"}')
+            response.refuse_method("POST", b'{"code":12,"message":"Method Not Allowed"}')
         elif method is None:
             response.respond(404, b'{"code":5,"message":"Not Found"}')
         else:
             description = descriptor_pool.Default().FindMethodByName(f"raftkv.{path.replace('/', '.')}")
             call = _JsonCall(response, description, request, self._run_in_background)
+            response.may_never_end = description.name in _ENDLESS
             response.session.at_end(call.end)
             if len(request.body) < _LARGE_BYTES:
                 _carry_out(method, call, request, description)

@@ -8,6 +8,7 @@ import h11
 
 from raftkv.api.http.session import Cors, Handle, HttpRequest, Response
 from raftkv.rpc.call import Call, at_end
+from raftkv.rpc.frames import PROTOCOL_ERROR
 from raftkv.rpc.headers import begin_response
 from raftkv.rpc.sockets.accounts import Account
 
@@ -22,6 +23,8 @@ class Http2Exchange:
         self._body = bytearray()
         self._cors = cors
         self._is_head = call.metadata(":method") == "HEAD"
+        if call.metadata("expect").lower() == "100-continue":
+            call.send_interim(begin_response(100))
 
     @property
     def account(self) -> Account:
@@ -40,6 +43,10 @@ class Http2Exchange:
             self._refuse(413, "the request is too large")
             return
         fields = self._call.request.fields
+        length = fields.get(b"content-length")
+        if length is not None and length.lstrip(b"0") != (b"%d" % len(self._body)).lstrip(b"0"):
+            self._call.cancel(PROTOCOL_ERROR)  # the request is malformed (RFC 9113, section 8.1.1)
+            return
         headers = {name: value for name, value in fields.items() if not name.startswith(b":")}
         if b":authority" in fields:
             headers[b"host"] = fields[b":authority"]

@@ -123,7 +123,7 @@ class HttpApi:
         if page is None or kind is None:
             response.respond(404, b"404 page not found\n", "text/plain")
         elif request.method not in ("GET", "HEAD"):
-            response.respond(405, b"Method Not Allowed\n", "text/plain")
+            response.refuse_method("GET, HEAD", b"Method Not Allowed\n", "text/plain")
         elif (refusal := self._server.admission.refusal(kind)) is not None:
             response.respond(503, json.dumps({"error": refusal.details}).encode())
         elif request.path not in _WITHOUT_USER or self._admit(request, response):

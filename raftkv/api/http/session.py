@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import threading
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
@@ -17,6 +18,8 @@ from raftkv.rpc.sockets.sources import Source
 MAX_BODY_BYTES: Final = 4 << 20
 _PAUSED_BYTES: Final = 192 << 10
 """The most memory of a paused connection: one read, and the kernel's buffer."""
+_ABSOLUTE_TARGET: Final = re.compile(rb"https?://([^/?#@]+)(?:/|(?=\?|$))(.*)", re.IGNORECASE)
+"""Matches a whole URL. The groups are the host with its port, and the path without its first slash."""
 
 
 class HttpRequest(NamedTuple):
@@ -83,6 +86,8 @@ class Response:
     def __init__(self, session: Responder, is_head: bool, cors_headers: Headers) -> None:
         """`cors_headers` tell browsers which sites' pages may read the response."""
         self.session = session
+        self.may_never_end = False
+        """The handler sets this if the response may wait for ever, like that of a watch or a lock."""
         self._is_head = is_head
         self._cors_headers = cors_headers
 
@@ -104,6 +109,9 @@ class Response:
     def allow(self) -> None:
         """Respond to a browser that asks whether a page may send a request (the method OPTIONS)."""
         self.respond(200, b"", headers=[*self._cors_headers, *_PREFLIGHT])
+
+    def refuse_method(self, allowed: str, body: bytes, content_type: str = "application/json") -> None:
+        self.respond(405, body, content_type, [*self._cors_headers, ("Allow", allowed)])
 
     def begin(self) -> None:
         """Begin a stream of pieces. Each is sent at once, as an HTTP chunk."""
@@ -153,6 +161,8 @@ class Http1Connection:
         self._ticket: GateTicket | None = None
         """The latest request's place at the gate."""
         self._is_paused = False
+        self._is_half_closed = False
+        self._is_last_request = False
 
     @property
     def account(self) -> Account:
@@ -162,6 +172,22 @@ class Http1Connection:
         with self._lock:
             self._http.receive_data(data)
         self._go_on()
+
+    def half_closed(self) -> None:
+        """The client sends no more. The connection is closed after the responses to the requests that have arrived."""
+        with self._lock:
+            self._is_half_closed = True
+            self._http.receive_data(b"")
+        self._cancel_if_abandoned()
+        self._go_on()
+
+    def _cancel_if_abandoned(self) -> None:
+        """Cancel a request that may wait for ever, once its client sends no more. TCP does not tell whether that client
+        has gone, and one that has gone must not get a lock."""
+        response = self._response
+        if self._is_half_closed and response is not None and response.may_never_end:
+            self.closed()
+            self.connection.leave()
 
     def closed(self) -> None:
         """The client has disconnected."""
@@ -188,7 +214,7 @@ class Http1Connection:
         with self._lock:
             if response is not self._response:
                 return
-            if self.connection.is_going_away and isinstance(head := events[0], h11.Response):
+            if (self.connection.is_going_away or self._is_last_request) and isinstance(head := events[0], h11.Response):
                 # Close the connection. Otherwise the client would send its next request on it, and could not tell
                 # whether that was carried out.
                 headers = [*head.headers.raw_items(), (b"Connection", b"close")]
@@ -220,8 +246,11 @@ class Http1Connection:
             if isinstance(event, h11.Request):
                 self._request = event
                 self._ticket = None
-                if self._gate is not None:
-                    size = int(dict(event.headers).get(b"content-length", 0))
+                headers = dict(event.headers)
+                # With both, a proxy may disagree on where the next request begins (RFC 9112, section 6.1).
+                self._is_last_request = b"content-length" in headers and b"transfer-encoding" in headers
+                if self._gate is not None and not self._is_last_request:
+                    size = int(headers.get(b"content-length", 0))
                     if size > self._gate.window and not self._take_ticket(self._gate, size):
                         return
             elif isinstance(event, h11.Data):
@@ -271,6 +300,7 @@ class Http1Connection:
             if self._http.our_state is h11.MUST_CLOSE:
                 self.connection.leave()
                 return None
+            self._skip_empty_lines()
             try:
                 # Read on only after the response. If the request has `Connection: close`, h11 raises an error for any
                 # bytes after it, and `_refuse` would send this error in place of the response.
@@ -282,25 +312,40 @@ class Http1Connection:
             if self._http.they_are_waiting_for_100_continue:
                 go_ahead = h11.InformationalResponse(status_code=100, headers=[])
                 self.connection.write(self._http.send(go_ahead) or b"")
-            if isinstance(event, h11.Event) and not isinstance(event, h11.ConnectionClosed):
+            if isinstance(event, h11.ConnectionClosed):
+                self.connection.leave()
+                return None
+            if isinstance(event, h11.Event):
                 return event
             self._is_reading = False
             return None
 
+    def _skip_empty_lines(self) -> None:
+        """Drop empty lines before a request (RFC 9112, section 2.2), which h11 would refuse. The caller holds the
+        lock."""
+        if self._http.our_state is h11.IDLE and self._http.their_state is h11.IDLE:
+            unread, has_ended = self._http.trailing_data
+            if unread.startswith((b"\r", b"\n")):
+                self._http = h11.Connection(h11.SERVER)
+                if rest := unread.lstrip(b"\r\n"):
+                    self._http.receive_data(rest)
+                if has_ended:
+                    self._http.receive_data(b"")
+
     def _respond(self) -> None:
         assert self._request is not None
         method = self._request.method.decode()
-        path, _, query = self._request.target.decode("latin-1").partition("?")
+        target, headers = _target_and_headers(self._request)
+        path, _, query = target.decode("latin-1").partition("?")
         self.connection.set_responding(True)
         self._resume()  # a short body may have arrived with its head
         body, self._body = bytes(self._body), bytearray()
         release = partial(self._release, self._ticket)
         client = self.connection
-        request = HttpRequest(
-            method, path, query, body, self._request.headers, client.common_name, release, client.source
-        )
+        request = HttpRequest(method, path, query, body, headers, client.common_name, release, client.source)
         response = self._response = Response(self, method == "HEAD", self._cors(request))
         self._handle(request, response)
+        self._cancel_if_abandoned()
 
     def _refuse(self, status: int, text: str) -> None:
         """Respond with an error, and close the connection. The caller holds the lock."""
@@ -320,3 +365,13 @@ class Http1Connection:
             for event in (head, *([] if is_head else [h11.Data(data=body)]), h11.EndOfMessage()):
                 self.connection.write(self._http.send(event) or b"")
         self.connection.leave()
+
+
+def _target_and_headers(request: h11.Request) -> tuple[bytes, Iterable[tuple[bytes, bytes]]]:
+    """Return the path with its query, and the headers. If the target is a whole URL, its host replaces the header
+    `Host` (RFC 9112, section 3.2.2)."""
+    url = _ABSOLUTE_TARGET.fullmatch(request.target)
+    if url is None:
+        return request.target, request.headers
+    others = [(name, value) for name, value in request.headers if name != b"host"]
+    return b"/" + url[2], [(b"host", url[1]), *others]

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from raftkv.api.http.session import Http1Connection
+from raftkv.rpc.sockets.sources import Source
 
 REQUEST = b"GET /%d HTTP/1.1\r\nHost: a\r\n\r\n"
 
@@ -14,6 +15,7 @@ class Connection:
     """Notes what the session does."""
 
     common_name = ""
+    source = Source("")
     is_going_away = False
     limits = SimpleNamespace(gate=None)
 
@@ -133,3 +135,70 @@ def test_response_is_ended_if_the_client_disconnects_while_it_begins(connection)
     session = Http1Connection(connection, respond)
     session.received(REQUEST % 1)
     assert ended == ["/1"]
+
+
+def written(connection):
+    return b"".join(each for each in connection.done if isinstance(each, bytes))
+
+
+def test_half_closed_connection_ends_after_the_last_response(connection):
+    responses = []
+    session = Http1Connection(connection, lambda request, response: responses.append(response))
+    session.received(REQUEST % 1 + REQUEST % 2 + b"\r\n")
+    session.half_closed()
+    for number in range(2):
+        assert "left" not in connection.done
+        responses[number].respond(200, b"")
+    assert written(connection).count(b"HTTP/1.1 ") == 2
+    assert connection.done[-1] == "left"
+
+
+@pytest.mark.parametrize("has_begun", [False, True])
+def test_half_close_cancels_a_request_that_may_wait_for_ever(connection, has_begun):
+    responses, cancelled = [], []
+
+    def handle(request, response):
+        responses.append(response)
+        if request.path == "/2":
+            response.may_never_end = True
+            response.session.at_end(lambda: cancelled.append(request.path))
+
+    session = Http1Connection(connection, handle)
+    session.received(REQUEST % 1 + REQUEST % 2)
+    steps = [session.half_closed, lambda: responses[0].respond(200, b"")]
+    for step in reversed(steps) if has_begun else steps:
+        step()
+    assert cancelled == ["/2"]
+    assert connection.done[-1] == "left"
+
+
+@pytest.mark.parametrize("piece", [1, 1000])
+def test_empty_lines_between_requests_are_ignored(connection, piece):
+    session = Http1Connection(connection, connection.respond)
+    data = REQUEST % 1 + b"\r\n" + REQUEST % 2 + b"\n\r\n" + REQUEST % 3
+    for start in range(0, len(data), piece):
+        session.received(data[start : start + piece])
+    assert re.findall(rb"HTTP/1.1 (\d+)", written(connection)) == [b"200"] * 3
+
+
+@pytest.mark.parametrize(
+    ("target", "expected"),
+    [
+        (b"http://b:1/c/d?e", ("/c/d", "e", b"b:1")),
+        (b"HTTPS://[::1]?e", ("/", "e", b"[::1]")),
+        (b"http://b", ("/", "", b"b")),
+        (b"/http://b/c", ("/http://b/c", "", b"a")),
+    ],
+)
+def test_whole_url_gives_the_path_and_the_host(connection, target, expected):
+    requests = []
+    session = Http1Connection(connection, lambda request, response: requests.append(request))
+    session.received(b"GET %s HTTP/1.1\r\nHost: a\r\n\r\n" % target)
+    assert [(each.path, each.query, dict(each.headers)[b"host"]) for each in requests] == [expected]
+
+
+def test_connection_ends_after_a_request_with_a_length_and_chunks(connection):
+    both = b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n"
+    Http1Connection(connection, connection.respond).received(both + REQUEST % 2)
+    assert re.findall(rb"HTTP/1.1 (\d+)", written(connection)) == [b"200"]
+    assert connection.done[-1] == "left"
