@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import re
+import socket
 import ssl
 import threading
 from collections import deque
@@ -34,10 +35,11 @@ _PING_TIMEOUT_MS: Final = 10_000
 _LATE_PING_TIMEOUT_MS: Final = 120_000
 """The ping timeout for a server that may be too busy to respond to a ping (`responds_late`)."""
 _NO_CONNECTION: Final = "failed to connect to all addresses"
+_UNRESOLVED: Final = "cannot resolve the host"
 _FAILURES: Final = (
     # grpcio reports only a text, which has the system's error code in parentheses, or after " -- " on Windows.
     (rf"(?i)connection refused|(\(|-- ){errno.ECONNREFUSED}\)", StatusCode.UNAVAILABLE, "Connection refused"),
-    ("(?i)resolving|resolution|DNS", StatusCode.UNAVAILABLE, "cannot resolve the host"),
+    ("(?i)resolving|resolution|DNS", StatusCode.UNAVAILABLE, _UNRESOLVED),
     (
         "CERTIFICATE_VERIFY_FAILED|[Pp]eer name|Hostname Verification",
         StatusCode.PERMISSION_DENIED,
@@ -147,6 +149,8 @@ class GrpcioStream:
             status = _status_of(self._call)
         except connecting.Blocked as blocked:
             status = RpcError(StatusCode.PERMISSION_DENIED, str(blocked.strerror))
+        except socket.gaierror:
+            status = RpcError(StatusCode.UNAVAILABLE, _UNRESOLVED)
         except (OSError, RuntimeError, UnicodeError) as error:  # RuntimeError: the system cannot start grpcio's threads
             status = RpcError(StatusCode.UNAVAILABLE, str(error))
         finally:
@@ -161,8 +165,7 @@ class GrpcioStream:
         if connecting.is_guarded():  # grpcio connects in C, where the guard would not see it
             host, _, port = address.rpartition(":")
             connecting.connect((host.strip("[]"), int(port)), self._connect_s).close()
-        # Without the scheme, the host `unix` would name a file. In a URL, an IPv6 zone begins with %25.
-        target = "dns:///" + re.sub(r"%(?!25\D)", "%25", address)
+        target = self._target(address)
         if self._tls is None:
             return grpc.insecure_channel(target, [*self._options.items()])
         if isinstance(self._tls, MemberTls):
@@ -172,6 +175,19 @@ class GrpcioStream:
             ca_certs = Path(system_file).read_bytes()
         credentials = grpc.ssl_channel_credentials(ca_certs, key, certificate)
         return grpc.secure_channel(target, credentials, [*self._options.items()])
+
+    def _target(self, address: str) -> str:
+        """Return grpcio's URL for `host:port`. A name is resolved here, since grpcio's own resolver has no addresses to
+        fall back on while the name server is down."""
+        host, _, port = address.rpartition(":")
+        if host.startswith("[") or _is_ip_address(host) or not port.isdecimal():
+            return "dns:///" + re.sub(r"%(?!25\D)", "%25", address)  # in a URL, an IPv6 zone begins with %25
+        places = [place[4] for place in connecting.resolve((host, int(port)), self._connect_s)]
+        if not isinstance(self._tls, MemberTls):  # for a member, `ssl_target_name_override` sets it
+            self._options["grpc.default_authority"] = f"{_name_in_certificate(address)}:{port}"
+        if all(len(place) == 2 for place in places):
+            return "ipv4:" + ",".join(f"{place[0]}:{port}" for place in places)
+        return "ipv6:" + ",".join(f"[{_as_ipv6(place)}]:{port}" for place in places)
 
     def _carry_out(self, channel: grpc.Channel, method: str, metadata: tuple[tuple[str, str], ...]) -> None:
         begin: Any = channel.stream_stream(method)
@@ -222,6 +238,22 @@ class GrpcioStream:
                 sent += 1
                 sizes.append(len(message[0]))
                 yield message
+
+
+def _is_ip_address(host: str) -> bool:
+    try:
+        ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
+def _as_ipv6(place: tuple[Any, ...]) -> str:
+    """Spell the host of a socket address for a URL of IPv6 addresses. A URL cannot mix the two versions."""
+    if len(place) == 2:
+        return f"::ffff:{place[0]}"
+    host, _, _, zone = place
+    return f"{host}%25{zone}" if zone else str(host)
 
 
 def _name_in_certificate(address: str) -> str:

@@ -71,13 +71,19 @@ def connect(place: tuple[str, int], seconds: float) -> socket.socket:
     """Return a non-blocking connection to the host and port. `seconds` is the limit for all attempts together. Raises
     OSError or UnicodeError."""
     deadline = monotonic() + seconds
-    connected = _race(_with_sources(_names.resolve(*place, seconds)), deadline)
+    connected = _race(_with_sources(resolve(place, seconds)), deadline)
     try:
         _names.latest[place] = connected.getpeername()[0], True
     except OSError:  # the server has closed the connection already
         connected.close()
         raise
     return connected
+
+
+def resolve(place: tuple[str, int], seconds: float) -> list[SocketAddress]:
+    """Return the addresses of the host and port, or the last known ones if the name server does not respond. Raises
+    OSError or UnicodeError."""
+    return _names.resolve(*place, seconds)
 
 
 def avoid(address: str, peer: str = "") -> None:

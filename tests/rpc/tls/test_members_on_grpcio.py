@@ -110,3 +110,12 @@ def test_member_ends_its_calls_when_it_drops_a_ca(site, tmp_path):
     member.trust.refresh()
     assert site.heard.get(timeout=60).details == "a CA is no longer trusted"
     assert site.call(member).details == "the server's certificate is not accepted"
+
+
+def test_member_is_reached_by_its_host_name(tmp_path):
+    with ExitStack() as stack:
+        setting = Site(tmp_path, stack)
+        files = setting.authority.issue("member", ("localhost",))
+        setting.serve(files, addresses=("localhost:1",))
+        setting.address = setting.address.replace("127.0.0.1", "localhost")
+        assert setting.call(setting.member(files)) is True
