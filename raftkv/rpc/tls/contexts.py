@@ -146,7 +146,7 @@ def explain(error: ssl.SSLError) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"the server's certificate is not accepted: {why_refused(error)}"
     reason = reason_of(error)
-    alert = re.match(r"(?:tlsv1\d*|sslv3) alert (.*)", reason)
+    alert = re.match(r"(?:tls|ssl)\w* alert (.*)", reason)
     if alert:
         hint = _HINTS[_WRONG_PURPOSE] if alert[1] == "unsupported certificate" else ""
         return f"the server refuses the TLS connection: {alert[1]}{hint}"

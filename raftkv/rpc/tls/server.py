@@ -49,14 +49,15 @@ _CHECK_INTERVAL_S: Final = 1.0
 """How often the files are checked for changes."""
 _NEEDS_TLS: Final = "this port needs TLS"
 _CERTIFICATE_ALERTS: Final = {
-    "TLSV1_ALERT_UNKNOWN_CA": "it does not trust the node's CA",
+    "UNKNOWN_CA": "it does not trust the node's CA",
     # OpenSSL sends this one if it trusts a CA with the same name, but with another key.
-    "TLSV1_ALERT_DECRYPT_ERROR": "it does not trust the node's CA",
+    "DECRYPT_ERROR": "it does not trust the node's CA",
     # Go sends this one for every cause.
-    "SSLV3_ALERT_BAD_CERTIFICATE": "it does not accept the node's certificate",
-    "SSLV3_ALERT_CERTIFICATE_EXPIRED": "the node's certificate or a CA has expired for it",
+    "BAD_CERTIFICATE": "it does not accept the node's certificate",
+    "CERTIFICATE_EXPIRED": "the node's certificate or a CA has expired for it",
 }
-"""The alerts with which a client refuses the node's certificate -> the reason for DOCTOR."""
+"""The alerts with which a client refuses the node's certificate -> the reason for DOCTOR. The names lack
+OpenSSL's prefix, which differs between its versions: SSLV3_ALERT_ is TLS_ALERT_ in OpenSSL 4."""
 
 
 class ClientAccess:
@@ -98,8 +99,8 @@ class ClientAccess:
         """Log an expiry, and the causes that a client can't tell from the alert that it gets, at most once a minute."""
         if isinstance(error, ssl.SSLCertVerificationError):
             self.recent.add_refusal(host, why_refused(error))
-        elif error.reason in _CERTIFICATE_ALERTS:
-            self.recent.add_refusal(host, _CERTIFICATE_ALERTS[error.reason])
+        elif (alert := str(error.reason).partition("_ALERT_")[2]) in _CERTIFICATE_ALERTS:
+            self.recent.add_refusal(host, _CERTIFICATE_ALERTS[alert])
         if has_expired := getattr(error, "verify_code", 0) == HAS_EXPIRED:
             self.recent.keep_expired(host)
         if (has_expired or hint_for(error)) and time.monotonic() >= self._next_note:

@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any
+from unittest import mock
 
 import grpc
 import pytest
@@ -20,6 +21,7 @@ from raftkv.rpc import StatusCode, frames, messages
 from raftkv.rpc import server as rpc_server
 from raftkv.rpc.stream import Stream
 from raftkv.rpc.tls.client import ClientTls
+from raftkv.rpc.tls.contexts import explain
 from tests.support.bare_rpc import HUGE, Bare, Serving, serving
 from tests.support.certificates import Authority, Files, server_tls
 
@@ -274,3 +276,14 @@ def test_handshake_is_pending_until_the_client_has_greeted(own: Files, authority
         secure.sendall(frames.PREFACE)
         assert secure.recv(1)
         assert running.server.pending_handshakes() == 0
+
+
+@pytest.mark.parametrize("prefix", ["SSLV3", "TLS"])
+def test_alert_is_understood_under_its_name_in_each_openssl(own: Files, prefix: str) -> None:
+    error = ssl.SSLError()
+    error.reason = f"{prefix}_ALERT_CERTIFICATE_EXPIRED"
+    assert explain(error) == "the server refuses the TLS connection: certificate expired"
+    access = server_tls(own).clients
+    with mock.patch.object(access.recent, "add_refusal") as add_refusal:
+        access.note_failure("127.0.0.1", error)
+    add_refusal.assert_called_once_with("127.0.0.1", "the node's certificate or a CA has expired for it")
