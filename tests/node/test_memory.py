@@ -8,7 +8,7 @@ import pytest
 from raftkv.cli.cluster.rendering.node_settings import MIN_MEMORY, limits_for
 from raftkv.config.budget import Budget, Memory, disk_budget, memory_budget
 from raftkv.config.fields import GIB, MIB
-from raftkv.node.fitting.memory import measure_memory
+from raftkv.node.fitting.memory import Ulimits, measure_memory, read_ulimits
 from tests.support.platforms import needs_linux
 from tests.support.processes import ROOT, run
 
@@ -19,6 +19,8 @@ from tests.support.processes import ROOT, run
         ("0::/a/b", "proc/meminfo", "MemTotal:       4 kB\nMemFree:        1 kB"),
         ("0::/a/b", "sys/fs/cgroup/a/memory.high", "4096"),
         ("4:memory:/a", "sys/fs/cgroup/memory/memory.stat", "cache 1\nhierarchical_memory_limit 4096\nrss 2"),
+        ("4:cpu,memory:/a", "sys/fs/cgroup/cpu,memory/a/memory.limit_in_bytes", "4096"),
+        ("4:memory,cpu:/a", "sys/fs/cgroup/memory/a/memory.limit_in_bytes", "4096"),
     ],
 )
 def test_the_smallest_limit_counts_wherever_it_is_shown(tmp_path, line, name, text):
@@ -33,6 +35,13 @@ def test_the_smallest_limit_counts_wherever_it_is_shown(tmp_path, line, name, te
         (tmp_path / path).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / path).write_text(f"{content}\n")
     assert measure_memory(tmp_path).limit == 4096
+
+
+@needs_linux
+@pytest.mark.parametrize("infinity", [-1, 2**64 - 1])
+def test_no_ulimit_is_recognized_as_each_python_reports_it(monkeypatch, infinity):
+    monkeypatch.setattr("resource.getrlimit", lambda kind: (infinity, infinity))
+    assert read_ulimits() == Ulimits(memory=0, stack=0)
 
 
 @needs_linux

@@ -7,6 +7,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import product
 from pathlib import Path
 from typing import Final
 
@@ -24,6 +25,8 @@ _STACK_IF_UNLIMITED: Final = 2 * MIB
 """The size that glibc gives a thread's stack if `ulimit -s` is unlimited."""
 LARGEST_STACK: Final = 8 * MIB
 """The usual `ulimit -s`. A much smaller one is not safe: Python 3.12 and 3.13 overflow 2 MiB on deeply nested data."""
+_UNLIMITED: Final = 2**64 - 1
+"""RLIM_INFINITY since Python 3.15. Earlier versions report it as -1."""
 _SMALLEST_CONTAINER: Final = 256 * MIB
 
 
@@ -52,7 +55,8 @@ def read_ulimits() -> Ulimits:
         import resource
 
         kinds = resource.RLIMIT_AS, resource.RLIMIT_DATA, resource.RLIMIT_STACK
-        *limits, stack = (max(resource.getrlimit(kind)[0], 0) for kind in kinds)  # -1 is no limit
+        values = [resource.getrlimit(kind)[0] for kind in kinds]
+        *limits, stack = (value if 0 < value < _UNLIMITED else 0 for value in values)
         found = Ulimits(min(filter(None, limits), default=0), stack)
     return found
 
@@ -116,10 +120,13 @@ def _control_group_limits(root: Path) -> Iterator[int]:
     """The limits of the control groups (version 1 or 2) that contain this process."""
     with suppress(OSError, ValueError):
         for line in (root / "proc/self/cgroup").read_text().splitlines():
-            _, controller, name = line.split(":", 2)
+            _, controllers, name = line.split(":", 2)
+            # In version 1, several controllers may share a hierarchy, as in "cpu,memory".
+            controller = "memory" if "memory" in controllers.split(",") else controllers
             group = Path(name.lstrip("/"))
-            for each in (group, *group.parents) if controller in _LIMIT_FILES else ():
-                folder = root / "sys/fs/cgroup" / controller / each
+            mounts = {controller, controllers} if controller in _LIMIT_FILES else set()
+            for mount, each in product(mounts, (group, *group.parents)):
+                folder = root / "sys/fs/cgroup" / mount / each
                 for file in _LIMIT_FILES[controller]:
                     yield _read_figure(folder / file)
                 if controller:  # version 1 also shows the limits of the outer groups that a container cannot see
