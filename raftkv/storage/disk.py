@@ -500,6 +500,14 @@ _ADVICE: Final = {
 }
 if sys.platform == "win32":
     _ADVICE.update(_system.ADVICE)
+else:
+    # `fsync` fails with EINVAL where it is not supported, and `flock` with ENOLCK on NFS without a lock service.
+    _ADVICE.update(
+        dict.fromkeys(
+            (errno.ENOLCK, errno.ENOSYS, errno.EINVAL, errno.ENOTSUP, errno.EOPNOTSUPP),
+            "put the directory on a file system that supports locks and syncs, such as ext4 or XFS on a local disk",
+        )
+    )
 
 
 def disk_error(error: OSError, path: str) -> StorageError:

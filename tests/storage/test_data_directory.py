@@ -3,6 +3,7 @@
 import errno
 import os
 import re
+import sys
 
 import pytest
 
@@ -295,6 +296,17 @@ def test_parent_on_a_file_system_without_fsync_is_accepted_if_the_directory_exis
 def test_error_names_the_file_and_gives_advice(disk, operation, error, message):
     disk.before = fail_on(operation, DIRECTORY, error)
     with pytest.raises(StorageError, match=rf"^/node/\S+: {re.escape(message)}"):
+        open_storage(disk)
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows has other errors")
+@pytest.mark.parametrize(
+    ("operation", "error"),
+    [("lock", errno.ENOLCK), ("lock", errno.ENOSYS), ("sync", errno.EINVAL), ("sync", errno.ENOTSUP)],
+)
+def test_file_system_without_locks_or_syncs_is_not_called_a_broken_disk(disk, operation, error):
+    disk.before = fail_on(operation, DIRECTORY, error)
+    with pytest.raises(StorageError, match="put the directory on a file system that supports locks and syncs"):
         open_storage(disk)
 
 
