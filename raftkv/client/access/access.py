@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import _thread
 import os
 import time
 from collections.abc import Callable, Sequence
@@ -11,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from raftkv.client.access.relay import open_route
 from raftkv.client.arguments import check_type
-from raftkv.client.errors import WrongType, WrongValue
+from raftkv.client.errors import NotApplied, WrongType, WrongValue
 from raftkv.client.failures import NO_COMMON_NAME, is_token_refused
 from raftkv.protocol.member_call import MemberCall, OpenedStream, OpenStream
 from raftkv.protocol.text_file import NotText, first_line
@@ -138,6 +139,12 @@ def make_access(
 ) -> Access:
     """Check the arguments of a client, which `Client` explains. `profile` is the one from which the client has its
     addresses. `inherited` is the `ClientTls` of the parent process. Raises WrongValue and WrongType."""
+    if not getattr(_thread, "daemon_threads_allowed", lambda: True)():  # new in Python 3.12
+        raise NotApplied(
+            "the client needs daemon threads, which this subinterpreter does not allow: use it in the main "
+            "interpreter, or in a ThreadPoolExecutor or ProcessPoolExecutor",
+            "FAILED_PRECONDITION",
+        )
     chosen = transport or os.environ.get("RAFTKV_TRANSPORT", "").lower() or BUILTIN
     if chosen not in TRANSPORTS:
         source = "transport" if transport else "RAFTKV_TRANSPORT"

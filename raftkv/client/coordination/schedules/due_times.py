@@ -8,7 +8,7 @@ from datetime import datetime, tzinfo
 from datetime import timezone as fixed_offset
 
 from raftkv.client.arguments import check_type
-from raftkv.client.coordination.schedules.cron_syntax import excerpt, refusal, translate
+from raftkv.client.coordination.schedules.cron_syntax import drop_needless_steps, excerpt, refusal, translate
 from raftkv.client.errors import WrongType, WrongValue
 
 
@@ -20,11 +20,12 @@ class DueTimes:
 
         check_type("expression", expression, str)
         self.expression = expression
-        self._fields = translate(expression)
+        fields = translate(expression)
+        self._fields = drop_needless_steps(fields)
         self.has_seconds = len(self._fields.split()) == 6
         self._zone = _zone_of(timezone)
         self.zone_name = str(self._zone)
-        canonical = " ".join([*self._fields.upper().split(), self.zone_name])
+        canonical = " ".join([*fields.upper().split(), self.zone_name])
         self.digest = int(hashlib.sha256(canonical.encode(errors="replace")).hexdigest()[:16], 16)
         """Identifies the expression and the zone, whatever their spacing and letter case."""
         self._iterate = CronSim

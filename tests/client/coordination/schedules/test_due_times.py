@@ -21,6 +21,8 @@ AUTUMN = datetime.fromisoformat("2027-10-31 00:00+02:00").timestamp()
         ("0,30 2,3 * * *", SPRING, ["03:00:00+02:00", "03:30:00+02:00"]),
         ("30 2 * * *", AUTUMN, ["02:30:00+02:00"]),
         ("*/30 2 * * *", AUTUMN, ["02:00:00+02:00", "02:30:00+02:00", "02:00:00+01:00", "02:30:00+01:00"]),
+        ("0 30 2,3 * * *", SPRING, ["03:30:00+02:00"]),
+        ("0 30 2 * * *", AUTUMN, ["02:30:00+02:00", "02:30:00+01:00"]),
     ],
 )
 def test_due_times_are_the_same_from_whichever_moment_they_are_computed(expression, midnight, expected):
@@ -31,6 +33,24 @@ def test_due_times_are_the_same_from_whichever_moment_they_are_computed(expressi
     for moment in moments:
         assert times.next_after(moment) > moment
         assert times.latest_between(midnight, moment) == max((due for due in due_times if due <= moment), default=None)
+
+
+@pytest.mark.parametrize(
+    ("expression", "meaning"),
+    [
+        ("1-1/2 * * * *", "1 * * * *"),
+        ("0 00-0/5,7-11/2 * * *", "0 0,7,9,11 * * *"),
+        ("0 0 1 FEB-2/3 *", "0 0 1 2 *"),
+        ("0 0 * * mon-mon/2", "0 0 * * 1"),
+    ],
+)
+def test_range_of_one_value_with_a_step_means_that_value(expression, meaning):
+    """Python 3.10 gets a version of cronsim that reads it differently."""
+    times, expected = DueTimes(expression, "UTC", 0), DueTimes(meaning, "UTC", 0)
+    due = 0
+    for _ in range(5):
+        assert times.next_after(due) == expected.next_after(due)
+        due = times.next_after(due)
 
 
 def test_span_includes_only_its_end():
