@@ -171,3 +171,16 @@ def test_page_says_that_its_server_is_lost_and_names_the_other_members(server, n
     page.wait_for("document.getElementById('notice').textContent.includes('does not respond')")
     links = page.run("[...document.querySelectorAll('#notice a')].map((link) => link.href)")
     assert links == [f"http://127.0.0.1:{50050 + n}/" for n in (1, 2, 3)]
+
+
+@slow_test
+def test_page_withdraws_its_health_while_its_server_is_lost(server, new_page):
+    page = new_page()
+    page.open(server.address)
+    claims = "['all up', 'All is well'].filter((text) => document.body.innerText.includes(text)).length"
+    page.wait_for(f"{claims} === 2")
+    page.run("window.plain = fetch; window.fetch = () => Promise.reject(new Error('down')); 0")
+    page.wait_for("document.getElementById('notice').textContent.includes('does not respond')")
+    assert page.run(claims) == 0
+    page.run("window.fetch = plain; 0")
+    page.wait_for(f"{claims} === 2")

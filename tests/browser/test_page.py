@@ -77,6 +77,21 @@ def test_timeline_explains_the_marks_that_it_has(show):
     assert legend == ["?asks for a vote", "▼stops"]
 
 
+@pytest.mark.parametrize("events", [[], [event(1, "leader", 3, 1, 7)]], ids=["election unknown", "election long ago"])
+def test_timeline_keeps_the_bar_of_a_leader_that_stops_after_a_long_time(show, events):
+    after = [member(1, 8, 1), member(2, 8, 1), member(3, 7, 3, state="stopped")]
+    change = [event(2, "crash", 3, 1000, 7), event(3, "leader", 1, 1002, 8)]
+    page = show(moment(2, three(), events), moment(999, three()), moment(1005, after, change))
+    bars = "[...document.querySelectorAll('#timeline .span')].map((bar) => [bar.title, bar.offsetLeft === 0])"
+    assert page.run(bars) == [["term 8", False], ["term 7", True]]
+
+
+def test_old_event_is_explained(show):
+    page = show(moment(2, three(), [event(1, "leader", 3, 1, 7)]), moment(1000, three()))
+    page.run("document.querySelector('#events button').click()")
+    assert page.run(EXPLANATION).startswith("Node 3")
+
+
 def test_labels_and_marks_of_the_timeline_do_not_overlap(show):
     kinds = ["start", "candidate", "leader", "cut", "heal", "pause", "resume", "crash"]
     times = [1, 1.1, 1.2, 1.3, 1.6, 3, 3.05, 8]
@@ -271,7 +286,7 @@ def test_page_passes_the_accessibility_checks_of_axe(show, look):
 @long_test
 @pytest.mark.timeout(300)
 def test_page_left_open_for_hours_does_not_grow(show):
-    """Elections, messages and entries go on. After 300 s the page has forgotten the first events."""
+    """Elections, messages and entries go on. The page keeps only the latest events."""
     page = show(after_an_election())
     page.run(f"window.base = {json.dumps(after_an_election())}")
     sizes = []

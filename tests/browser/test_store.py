@@ -475,3 +475,77 @@ def test_few_keys_leave_the_logs_on_a_laptops_screen(client, visit):
     wait_for_text(page, ".tree", "colour")
     page.wait_for("document.querySelectorAll('#logs tbody tr').length === 3")
     assert page.run("document.querySelector('#logs tbody').getBoundingClientRect().bottom") < 650
+
+
+@slow_test
+def test_long_text_is_cut_between_characters(visit, client):
+    text = "鍵" * 100
+    client.set(text, text)
+    client.set(text, "new")
+    with client.lock("錠" * 100):
+        page = visit()
+        click(page, "鍵" * 66 + "…")
+        wait_for_text(page, ".history summary", "鍵" * 66 + "…")
+        click(page, "Locks")
+        wait_for_text(page, ".locks tbody th", "錠" * 26 + "…")
+
+
+@slow_test
+def test_history_says_that_it_is_loading(visit, client):
+    for key in ("once", "twice", "twice"):
+        client.set(key, "1")
+    page = visit()
+    click(page, "once")
+    wait_for_text(page, ".value", "it has not changed")
+    page.run("""const plain = fetch;
+        const released = new Promise((release) => (window.release = release));
+        const isOld = (body) => body && JSON.parse(body).revision;
+        window.fetch = async (path, options) => (isOld(options.body) && (await released), plain(path, options)); 0""")
+    click(page, "twice")
+    wait_for_text(page, ".value h3", "twice")
+    assert page.run("document.querySelector('.value').innerText").endswith("Loading …")
+    page.run("release()")
+    wait_for_text(page, ".history", "revision")
+
+
+@slow_test
+def test_tree_goes_back_when_the_keys_of_its_last_page_are_deleted(visit, client):
+    keys = [f"{number:02}" for number in range(51)]
+    for key in keys:
+        client.set(key, "")
+    page = visit()
+    wait_for_rows(page, keys[:50])
+    click(page, "Next")
+    wait_for_rows(page, keys[50:])
+    client.delete(keys[50])
+    wait_for_rows(page, keys[:50])
+
+
+@slow_test
+def test_usage_keeps_the_focus_when_a_folder_opens(visit, client):
+    for key in ("app/name", "other"):
+        client.set(key, "1")
+    page = visit()
+    click(page, "Usage")
+    wait_for_text(page, ".usage tbody button", "app/")
+    page.run("document.querySelector('.usage tbody button').focus()")
+    page.press("Enter")
+    wait_for_text(page, ".usage .path", "app/")
+    assert page.run("document.activeElement.matches('.usage button') && document.activeElement.textContent") == "app/"
+
+
+@long_test
+def test_locks_say_that_they_need_a_leader_and_return_with_it(client, cluster, new_page):
+    node, *others = cluster.nodes
+    client.lock("printer", ttl=300).acquire()
+    page = open_page(new_page, node, expected_error="status of 50")
+    click(page, "Locks")
+    wait_for_text(page, ".locks", "printer")
+    for other in others:
+        other.kill()
+    wait_for_text(page, ".locks", "needs a leader")
+    assert "printer" not in page.run("document.querySelector('.locks').innerText")
+    cluster.restore()
+    page.wait_for("raft.leader()?.serving")
+    page.wait_for("document.querySelector('.locks').innerText.includes('printer')", seconds=10)
+    page.wait_for("document.querySelector('#store > [role=alert]').textContent === ''", seconds=10)

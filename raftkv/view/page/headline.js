@@ -6,6 +6,7 @@
   const summary = document.getElementById("summary");
   const LEVELS = { critical: "critical finding", warning: "warning" };
   let troubles = []; // DOCTOR's findings, counted: "3 warnings"
+  let isLost = false;
 
   const headlineText = (members, leader) => {
     const rival = members.find((member) => member !== leader && member.state === "up" && member.role === "leader" && member.term === leader.term);
@@ -20,6 +21,7 @@
   };
 
   const summaryText = (members, leader) => {
+    if (isLost) return "the present state is unknown";
     const down = members.filter((member) => member.state !== "up");
     const count = members.filter((member) => member.membership !== "none").length; // without a node that was removed
     const parts = [`${count} ${count === 1 ? "member" : "members"}`];
@@ -36,7 +38,14 @@
     setText(summary, members.length ? summaryText(members, leader) : "");
     summary.classList.toggle("troubled", troubles.length > 0);
   };
-  raft.on("moment", draw);
+  raft.on("moment", () => {
+    isLost = false;
+    draw();
+  });
+  raft.on("lost", () => {
+    isLost = true;
+    draw();
+  });
   raft.on("findings", (findings) => {
     troubles = Object.entries(LEVELS).flatMap(([level, noun]) => {
       const count = findings.filter((finding) => finding.level === level).length;

@@ -68,6 +68,10 @@
     place.hidden = false;
     if (!isAsking && performance.now() - askedAt > INTERVAL_MS) ask();
   });
+  raft.on("lost", () => {
+    draw({ summary: "has no response from this node" });
+    askedAt = -Infinity;
+  });
   raft.on("moment", drawRepairs);
   raft.on("logout", () => ([place.hidden, askedAt] = [true, -Infinity]));
 })();

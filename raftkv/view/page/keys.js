@@ -57,8 +57,7 @@
     }
 
     makeRow({ path, count }) {
-      const whole = path.slice(this.known) || path;
-      const name = store.nameOf(whole.slice(0, NAME_MAX)) + (whole.length > NAME_MAX ? "…" : "");
+      const name = store.short(path.slice(this.known) || path, NAME_MAX);
       const row = { path, note: element("span", { class: "scale" }), folder: null };
       const choose = () => (count ? this.toggle(row) : selectKey(path), store.refresh(), drawSelection());
       row.button = element("button", { type: "button", title: name, "aria-expanded": count && "false", onclick: choose }, element("span", { class: "key" }, name), row.note);
@@ -96,7 +95,12 @@
       const open = [...this.rows.values()].filter((row) => row.folder);
       const updateOwn = async () => {
         if (state === this.state) return;
-        this.draw(await listOf(this.prefix, this.starts.at(-1)));
+        let found = await listOf(this.prefix, this.starts.at(-1));
+        while (!found.length && this.starts.length > 1) {
+          this.starts.pop(); // the keys of the last page have been deleted
+          found = await listOf(this.prefix, this.starts.at(-1));
+        }
+        this.draw(found);
         this.state = state;
         await updateOpen([...this.rows.values()].filter((row) => row.folder && !open.includes(row)));
       };

@@ -35,6 +35,7 @@
     try {
       await ask();
     } catch (error) {
+      raft.lose();
       showLoss(error);
     }
     isAsking = false;

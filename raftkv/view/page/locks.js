@@ -97,7 +97,19 @@
     }
   };
 
+  const clear = () => {
+    leases = new Map();
+    for (const table of [lockTable, leaseTable]) {
+      redraw(table.body, null, () => []);
+      setText(table.note, "");
+    }
+  };
+
   const update = async (state) => {
+    const hasLeader = Boolean(raft.leader());
+    noLeader.hidden = hasLeader;
+    for (const table of [lockTable, leaseTable]) table.content.hidden = !hasLeader;
+    if (!hasLeader) return clear();
     const started = performance.now();
     const { leases: listed = [], omitted } = await store.call("lease/leases", { may_omit_deadlines: true });
     const ids = listed.map(({ ID }) => ID).sort();
@@ -122,12 +134,7 @@
     drawTimes();
   };
 
-  const content = element("div", { class: "locks" }, lockTable.content, leaseTable.content);
-  store.addPanel("Locks and leases", content, update, () => {
-    leases = new Map();
-    for (const table of [lockTable, leaseTable]) {
-      redraw(table.body, null, () => []);
-      setText(table.note, "");
-    }
-  });
+  const noLeader = element("p", { hidden: true }, "Showing locks and leases needs a leader. They will appear when this node can reach one.");
+  const content = element("div", { class: "locks" }, noLeader, lockTable.content, leaseTable.content);
+  store.addPanel("Locks and leases", content, update, clear);
 })();

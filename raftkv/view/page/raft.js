@@ -2,11 +2,10 @@
 "use strict";
 (() => {
   const EVENTS_MAX = 500;
-  const SECONDS_KEPT = 300;
   const SVG = new Set(["svg", "g", "circle", "path", "line", "text", "tspan", "rect", "defs", "marker", "title"]);
 
   const { recording, data, kinds, explanations } = JSON.parse(document.getElementById("data").textContent);
-  const listeners = { received: [], moment: [], event: [], select: [], reset: [], logout: [], findings: [] };
+  const listeners = { received: [], moment: [], event: [], select: [], reset: [], logout: [], findings: [], lost: [] };
   const cluster = { run: "", time: 0, members: new Map(), events: [], traffic: [] };
   let accepted = 0; // when the latest moment came, on the browser's clock
   let lastEvent = -1;
@@ -41,13 +40,16 @@
     /** The cluster's time now. It runs on for at most a second after the latest moment. */
     now: () => cluster.time + Math.min((performance.now() - accepted) / 1000, 1) * raft.speed,
 
-    /** Calls `listener` for each moment that is "received" from the server, and for each "moment" that is shown, "event", "select", "reset" or "logout", and for DOCTOR's "findings". */
+    /** Calls `listener` for each moment that is "received" from the server, and for each "moment" that is shown, "event", "select", "reset" or "logout", for DOCTOR's "findings", and when the server is "lost". */
     on(kind, listener) {
       listeners[kind].push(listener);
     },
 
     /** Takes the latest findings of DOCTOR. */
     diagnose: (findings) => tell("findings", findings),
+
+    /** Reports that the server does not respond. That lasts until the next moment is received. */
+    lose: () => tell("lost"),
 
     /** Takes the latest Moment from the server. */
     receive(moment) {
@@ -72,8 +74,7 @@
       const events = moment.events.filter((event) => event.number > lastEvent);
       lastEvent = events.at(-1)?.number ?? lastEvent;
       cluster.events.push(...events);
-      const old = cluster.events.findIndex((event) => event.time >= moment.time - SECONDS_KEPT);
-      cluster.events.splice(0, Math.max(old < 0 ? cluster.events.length : old, cluster.events.length - EVENTS_MAX));
+      cluster.events.splice(0, cluster.events.length - EVENTS_MAX);
       accepted = performance.now();
       for (const event of events) tell("event", event);
       tell("moment", moment);

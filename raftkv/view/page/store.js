@@ -33,6 +33,14 @@
     return textOf(plain)?.replace(/\p{C}/gu, (letter) => escaped(bytesOf(letter))) ?? plain.replace(/[^ -~]/g, escaped);
   };
 
+  /** Like `nameOf`, for at most `limit` bytes and an ellipsis. It splits no character, since the rest would not be UTF-8. */
+  const short = (bytes, limit = 80) => {
+    if (bytes.length <= limit) return nameOf(bytes);
+    let end = limit;
+    while (end > limit - 3 && /[\x80-\xbf]/.test(bytes[end])) end--;
+    return `${nameOf(bytes.slice(0, end))}…`;
+  };
+
   /** The reverse of `nameOf`. */
   const keyOf = (name) => bytesOf(name).replace(/\\x([0-9a-f]{2})/gi, (_, digits) => String.fromCharCode(parseInt(digits, 16)));
 
@@ -161,7 +169,14 @@
     refresh();
   };
   place.hidden = true;
-  raft.on("received", () => admit(true));
+  let leadership = "";
+  raft.on("received", () => {
+    const leader = raft.leader();
+    const before = leadership;
+    leadership = `${leader?.id} ${leader?.serving}`;
+    if (!isAdmitted) admit(true);
+    else if (leadership !== before) refresh(); // a call may wait for the old leader, or rest after its timeout
+  });
   raft.on("logout", () => admit(false));
   document.addEventListener("visibilitychange", refresh);
 
@@ -198,7 +213,7 @@
     refresh,
     makeTable,
     pageOf,
-    short: (bytes) => nameOf(bytes.slice(0, 80)) + (bytes.length > 80 ? "…" : ""),
+    short,
     isLimited: () => readable !== EVERYTHING,
 
     /** A lease's id in hexadecimal, as etcdctl and the keys of locks have it. */

@@ -16,6 +16,10 @@
 
   let states = "";
   let drawn = -1; // the cluster's time; a second more hardly shows
+  // member -> {member, term, to}: when the page last saw it lead. The event that began or ended its term may be missing.
+  const lastLed = new Map();
+
+  const leads = (member) => member.state !== "stopped" && member.state !== "unreachable" && member.role === "leader";
 
   /** The times in which a member has led: {member, term, from, to}, oldest first. */
   const leaderships = (start, now) => {
@@ -32,11 +36,18 @@
       } else if (ENDS.has(event.kind)) end(event.member, event.time);
     }
     for (const member of cluster.members.values()) {
-      const leads = member.state !== "stopped" && member.state !== "unreachable" && member.role === "leader";
-      if (leads && !running.has(member.id)) running.set(member.id, { member: member.id, term: member.term, from: start });
-      if (!leads) end(member.id, now);
+      if (leads(member) && !running.has(member.id)) running.set(member.id, { member: member.id, term: member.term, from: start });
+      if (!leads(member) && running.has(member.id)) {
+        const { term } = running.get(member.id);
+        const seen = lastLed.get(member.id);
+        const successor = cluster.events.find((event) => event.kind === "leader" && event.term > term);
+        end(member.id, seen?.term === term ? seen.to : (successor?.time ?? now));
+      }
     }
     for (const member of [...running.keys()]) end(member, now);
+    for (const seen of lastLed.values()) {
+      if (!done.some(({ member, term }) => member === seen.member && term === seen.term)) done.push({ ...seen, from: start });
+    }
     return done.filter((span) => span.to > start);
   };
 
@@ -105,12 +116,18 @@
   });
   raft.on("event", () => (drawn = -1));
   raft.on("moment", () => {
+    for (const member of cluster.members.values()) {
+      if (leads(member)) lastLed.set(member.id, { member: member.id, term: member.term, to: cluster.time });
+    }
     const now = [...cluster.members.values()].map((member) => `${member.id} ${member.state} ${member.role}`).join();
     if (now === states && drawn >= 0 && Math.abs(cluster.time - drawn) < 1) return;
     states = now;
     draw();
   });
-  raft.on("reset", draw);
+  raft.on("reset", () => {
+    lastLed.clear();
+    draw();
+  });
   raft.on("select", draw);
   new ResizeObserver(draw).observe(axis);
 })();

@@ -47,12 +47,15 @@
   };
 
   const draw = () => {
+    const hadFocus = content.contains(document.activeElement);
     const steps = [...prefix.matchAll(/[^/:]*[/:]|[^/:]+/g)].map((found) => link(prefix.slice(0, found.index) + found[0], store.short(found[0])));
     raft.redraw(path, [prefix], () => [link("", "All keys"), ...steps]);
     setText(parts.note, usage ? `${store.counted(usage.keys, "key")}, ${sizeOf(usage.size)}${store.isLimited() ? ` that ${raft.user} may read` : ""}` : "");
     setText(quotas.note, usage && !usage.quotas.length ? "none" : "");
     fill(parts, usage?.parts.map(partRow) ?? []);
     fill(quotas, usage?.quotas.map(quotaRow) ?? []);
+    // The button that opened a folder is gone. The end of the path names that folder.
+    if (hadFocus && !content.contains(document.activeElement)) path.lastElementChild.focus();
   };
 
   const update = async () => {
@@ -64,7 +67,8 @@
     draw();
   };
 
-  store.addPanel("Usage", element("div", { class: "usage" }, path, parts.content, quotas.content), update, () => {
+  const content = element("div", { class: "usage" }, path, parts.content, quotas.content);
+  store.addPanel("Usage", content, update, () => {
     [prefix, usage] = ["", null];
     draw();
   });

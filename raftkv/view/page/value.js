@@ -53,7 +53,7 @@
   };
 
   const drawVersion = (item) => {
-    const summary = element("summary", {}, element("span", {}, `revision ${item.modified}`), element("code", {}, store.nameOf(item.value.slice(0, 200))));
+    const summary = element("summary", {}, element("span", {}, `revision ${item.modified}`), element("code", {}, store.short(item.value, 200)));
     const version = element("details", {}, summary);
     version.addEventListener("toggle", () => version.append(...drawValue(item.value)), { once: true });
     return version;
@@ -76,7 +76,9 @@
     [key, wanted, versions, historyDrawn, whole.hidden] = [chosen, VERSIONS_AT_ONCE, new Map(), "", true];
     for (const part of [title, history]) part.replaceChildren();
     for (const part of [value, facts]) redraw(part, null, () => []);
-    setText(hint, chosen === null ? "Choose a key to see its value." : "");
+    older.hidden = true;
+    setText(historyEnd, "Loading …");
+    setText(hint, chosen === null ? "Choose a key to see its value." : "Loading …");
   };
 
   /** The key at a revision, or now (0). A value is fetched only once, since it may be large. */
