@@ -143,6 +143,45 @@ def test_step_and_logs_fit_the_screen_of_a_phone_together(page):
     assert page.run("document.documentElement.scrollWidth") == 390
 
 
+def test_picture_stays_in_view_on_a_phone_during_a_lesson(page):
+    page.emulate(width=390, height=600)
+    page.run("raft.act({do: 'begin', lesson: 0})")
+    page.run(FAST)
+    while page.run(STATE_AT_REST) == "ready":
+        page.run("document.querySelector('#lessons .main').scrollIntoView({block: 'center'})")
+        click(page, "", "#lessons .main")
+        page.run("raft.act()")
+        assert page.run("document.getElementById('cluster').getBoundingClientRect().top") > -1
+
+
+def test_slider_moves_by_each_repeat_of_a_key(page):
+    page.run("raft.act({do: 'restart'})")
+    page.run(FAST)
+    page.wait_for("raft.cluster.time > 20")
+    page.run("raft.act({do: 'seek', time_ms: 15000})")
+    page.wait_for("raft.cluster.time === 15")
+    repeat = "new KeyboardEvent('keydown', {key: 'ArrowLeft', repeat: true})"
+    page.run(f"for (let n = 0; n < 20; n++) document.querySelector('#replay [type=range]').dispatchEvent({repeat})")
+    page.wait_for("raft.cluster.time === 10 && !document.getElementById('notice').textContent")
+
+
+def test_reload_keeps_what_was_done_after_opening_a_link(new_page):
+    teacher = Learner()
+    teacher.do("restart")
+    with local_command() as address:
+        page = new_page(**LAPTOP)
+        page.open(f"{address}#run={teacher.link()}")
+        page.wait_for("document.body.dataset.mode === 'free' && !document.getElementById('notice').textContent")
+        page.run("document.getElementById('request-value').value = 'owl'")
+        click(page, "Write", ".client button")
+        wait_for_text(page, ".requests", "owl")
+        page.run("window.isOld = true")
+        page.call("Page.reload")
+        page.wait_for("!window.isOld && document.body.dataset.mode")
+        wait_for_text(page, ".requests", "owl")
+        page.open("about:blank")
+
+
 def test_written_value_is_shown_as_text(page):
     value = "<img src=x onerror=alert(1)>"
     click(page, "Experiment freely", "#lessons button")

@@ -131,5 +131,7 @@
     raft.markIndex(lesson?.steps.findLast((step) => step.result)?.index ?? 0);
     // The button that had the focus is gone.
     if (hasFocus) (place.querySelector("button.main") ?? place.querySelector("h2")).focus({ preventScroll: !lesson });
+    // In one column, the focus has scrolled the picture away.
+    if (hasFocus && lesson) document.getElementById("cluster").scrollIntoView({ block: "nearest" });
   });
 })();

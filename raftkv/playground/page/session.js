@@ -71,6 +71,8 @@
     if (!location.hash.startsWith(LINK)) return poll();
     // One character too many is enough for the session to refuse it.
     raft.act({ do: "open", link: location.hash.slice(LINK.length, LINK.length + raft.data.link_max + 1) });
+    // A server's session outlives a reload, which must not open the link again. On the static page, only the link does.
+    if (!raft.data.downloads) history.replaceState(null, "", location.pathname);
   };
 
   addEventListener("hashchange", openLink);

@@ -6,6 +6,7 @@
   const KEY_STEPS_MS = { ArrowLeft: -250, ArrowRight: 250 };
   let isFrozen = false;
   let isDragged = false;
+  let isSeeking = false;
 
   const freeze = button("Freeze", () => ({ do: isFrozen ? "play" : "freeze" }), { class: "play" });
   const next = button("Next message", { do: "next" }, { title: "Go on until a message is sent or arrives" });
@@ -14,17 +15,29 @@
     { "aria-label": "Speed", onchange: () => raft.act({ do: "speed", percent: Number(speed.value) }) },
     PERCENTS.map((value) => element("option", { value }, `${value / 100} × speed`)),
   );
-  const seek = (offset) => raft.act({ do: "seek", time_ms: Number(slider.value) + offset });
+
+  /** Goes to the slider's time. A held key moves the slider faster than the session replays, so times are skipped. */
+  const seek = async () => {
+    if (isSeeking) return;
+    isSeeking = true;
+    let time;
+    while (time !== slider.valueAsNumber) {
+      time = slider.valueAsNumber;
+      await raft.act({ do: "seek", time_ms: time });
+    }
+    isSeeking = false;
+  };
   const slider = element("input", {
     type: "range",
     "aria-label": "Go back in time",
     title: "Go back in time",
     onpointerdown: () => (isDragged = true),
-    onchange: () => seek(0),
+    onchange: seek,
     onkeydown: (press) => {
       if (!KEY_STEPS_MS[press.key]) return;
       press.preventDefault();
-      seek(KEY_STEPS_MS[press.key]);
+      slider.valueAsNumber += KEY_STEPS_MS[press.key];
+      seek();
     },
   });
   for (const kind of ["pointerup", "pointercancel"]) addEventListener(kind, () => (isDragged = false));
@@ -45,7 +58,11 @@
     next.disabled = playground.is_held && lesson.state !== "ready";
     setText(clock, `${time.toFixed(2)} s`);
     if (document.activeElement !== speed) speed.value = playground.percent;
-    if (!isDragged) [slider.min, slider.max, slider.value] = [...playground.span_ms, Math.round(time * 1000)];
+    if (!isDragged && !isSeeking) {
+      [slider.min, slider.max] = playground.span_ms;
+      // During a replay, the slider stays at its destination.
+      if (!(isFrozen && playground.is_replaying)) slider.value = Math.round(time * 1000);
+    }
     slider.setAttribute("aria-valuetext", raft.clock(time));
     shared.hidden = !playground.link;
     if (link.value !== raft.linkTo(playground.link)) link.value = raft.linkTo(playground.link);
