@@ -30,6 +30,8 @@ LEASES_FIX_WITHOUT_MEMORY: Final = "revoke unused leases, let keys share a lease
 """Replaces the fix for leases if a higher MAX_STATE_BYTES would not fit into the memory."""
 EXCEEDS_MEMORY: Final = "does not fit into the member's memory"
 """Part of the error for a response that is too large for a small node. The client then reads the keys in pages."""
+TOO_MANY_COMPARISONS: Final = "earlier transactions of this client's batch compare the same keys too often"
+"""The beginning of the reason for refusing a transaction that would be allowed alone. A view's `clear` repeats it."""
 TOO_MANY_WATCHES: Final = "too many watches"
 """The beginning of the reason if a watch is refused at the limit. Clients recognize the refusal by this text, since the
 watch's response has no status code."""

@@ -14,7 +14,7 @@ from raftkv.protocol.requests import RequestKind, put_operation, request_operati
 from raftkv.rpc.errors import RpcError
 from raftkv.server.access.callers import Caller
 from raftkv.server.backend import Backend
-from raftkv.server.comparisons import find_overlaps, refusal_if_costly
+from raftkv.server.comparisons import refusal_if_costly
 from raftkv.server.deletion_log import DeletionLog
 from raftkv.server.failures import TOO_LARGE, too_large_message
 from raftkv.server.host import RunInBackground
@@ -111,7 +111,7 @@ class KV:
         """Carry out a transaction. If it reads, the response may be a `LargeResponse`."""
         only_reads = checks.check_transaction(request, self._max_operations)
         host = self._backend.host
-        if (overlaps := find_overlaps(request)) and (refusal := refusal_if_costly(host.state, overlaps)):
+        if refusal := refusal_if_costly(host.state, request):
             raise refusal
         if only_reads:
             self.read_transactions += 1

@@ -10,19 +10,20 @@ lets it exceed the quota, but eviction then continues until the prefix is within
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Container, Iterable
+from collections.abc import Container, Iterable, Iterator
+from contextlib import suppress
 from typing import Final
 
 from google.protobuf.message import DecodeError
 
 from raftkv.protocol.checks import check_request
 from raftkv.protocol.key_ranges import quoted
-from raftkv.protocol.operations import Code, decode_fields
+from raftkv.protocol.operations import Code, Fields, decode_fields
 from raftkv.protocol.requests import MESSAGES, RequestKind
 from raftkv.protocol.units import show_bytes
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
-from raftkv.server.comparisons import find_overlaps, may_overlap, refusal_if_costly
+from raftkv.server.comparisons import FREE_VISITS, find_costly, most_ranges
 from raftkv.state.etcd.leases import LeaseRecord
 from raftkv.state.quotas.quota import PrefixQuota, is_dispensable
 from raftkv.state.record import DEADLINE_BYTES, LEASE_BYTES, encode_record, lease_of, size_of, value_of
@@ -30,6 +31,7 @@ from raftkv.state.store import Store
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _TXN: Final = bytes([RequestKind.TXN])
+_PUT: Final = bytes([RequestKind.PUT])
 _WITH_NEW_NAMES: Final = [
     bytes([kind]) for kind in (RequestKind.USER_ADD, RequestKind.ROLE_ADD, RequestKind.ROLE_GRANT_PERMISSION)
 ]
@@ -40,30 +42,51 @@ def find_oversized(store: Store, batch: bytes, skipped: Container[int], is_forwa
     """Find the oversized requests in a valid batch, except at the `skipped` positions. Returns position -> error.
     Clients of the native API get INVALID_ARGUMENT, as for a value that is too large: after the status of a full quota,
     workers would wait for space."""
+    operations = decode_fields(batch)[3]
+    may_overlap = most_ranges(batch) > FREE_VISITS
+    comparing: dict[int, rpc.TxnRequest] = {}
     refused: dict[int, RpcError] = {}
-    for position, (code, kind, message, _, _) in enumerate(decode_fields(batch)[3]):
+    for position, (code, kind, message, _, _) in enumerate(operations):
         if code != Code.REQUEST or position in skipped:
             continue
         try:
-            if kind[:1] == _TXN:
-                _check_transaction(store, message)
+            if kind[:1] == _TXN:  # most transactions need not be decoded
+                has_reserve = store.quotas.all and _RESERVE_TAG in message
+                if has_reserve and (refusal := refusal_if_oversized(store, rpc.TxnRequest.FromString(message))):
+                    refused[position] = refusal
+                elif may_overlap and most_ranges(message):
+                    comparing[position] = rpc.TxnRequest.FromString(message)
             elif is_forwarded and kind in _WITH_NEW_NAMES:  # a member of 1.10.0 forwards names of any length
                 check_request(MESSAGES[RequestKind(kind[0])][0].FromString(message))
         except RpcError as error:
-            refused[position] = error.new(error.code if is_forwarded else StatusCode.INVALID_ARGUMENT)
+            refused[position] = error
         except DecodeError:
             pass  # the state machine can't decode it either
-    return refused
+    if comparing:
+        # A forwarded batch joins the requests of many clients, and none may be refused because of another's.
+        earlier = () if is_forwarded else (operations[at] for at in range(max(comparing)) if at not in skipped)
+        refused |= find_costly(store, comparing, _written_keys(earlier), share_limit=not is_forwarded)
+    return {at: error.new(error.code if is_forwarded else StatusCode.INVALID_ARGUMENT) for at, error in refused.items()}
 
 
-def _check_transaction(store: Store, message: bytes) -> None:
-    """Raise RpcError if an encoded transaction is oversized. Most transactions need not be decoded for that."""
-    if may_overlap(message) or (store.quotas.all and _RESERVE_TAG in message):
-        request = rpc.TxnRequest.FromString(message)
-        if (overlaps := find_overlaps(request)) and (refusal := refusal_if_costly(store, overlaps)):
-            raise refusal
-        if refusal := refusal_if_oversized(store, request):
-            raise refusal
+def _written_keys(operations: Iterable[Fields]) -> Iterator[bytes]:
+    """Yield the keys that the operations may write. For a lock or a job, the name stands in for the key."""
+    for code, key, message, _, _ in operations:
+        with suppress(DecodeError):
+            if code != Code.REQUEST:
+                yield key
+            elif key[:1] == _PUT:
+                yield rpc.PutRequest.FromString(message).key
+            elif key[:1] == _TXN:
+                yield from _keys_of_puts(rpc.TxnRequest.FromString(message))
+
+
+def _keys_of_puts(request: rpc.TxnRequest) -> Iterator[bytes]:
+    for op in (*request.success, *request.failure):
+        if op.HasField("request_put"):
+            yield op.request_put.key
+        elif op.HasField("request_txn"):
+            yield from _keys_of_puts(op.request_txn)
 
 
 def refusal_if_oversized(store: Store, request: rpc.TxnRequest) -> RpcError | None:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 from raftkv.client.arguments import prefix_to_delete, warn_if_pattern
 from raftkv.client.discovery.search import gave_up
 from raftkv.client.errors import NOT_DONE, NotApplied, WrongValue
+from raftkv.client.failures import FailureKind
 from raftkv.client.keys.entries import Entry, range_request
 from raftkv.client.keys.scan import exceeds_memory, read_in_pages
 from raftkv.protocol.key_ranges import prefix_range, quoted
@@ -93,7 +94,7 @@ async def clear_keys(store: RemoteStore, prefix: bytes) -> None:
     live, that no key is new.
     """
     deadline = monotonic() + store.timeout
-    if (await store.transact(_deletion(prefix_to_delete(prefix), (), None), deadline)).succeeded:
+    if (await _delete(store, _deletion(prefix_to_delete(prefix), (), None), deadline)).succeeded:
         return
     found = await read_keys(store, prefix, keys_only=True)
     tickets: set[bytes] = set()
@@ -110,7 +111,7 @@ async def clear_keys(store: RemoteStore, prefix: bytes) -> None:
         changes.min_mod_revision = found.header.revision + 1
         request.failure.add(request_range=changes)
         try:
-            response = await store.transact(request)
+            response = await _delete(store, request, monotonic() + store.timeout)
         except WrongValue as error:
             text = f"the view {quoted(prefix)} has {len(tickets)} keys of locks, too many to spare ({error._reason})"
             raise NotApplied._because(f"{text}: delete its keys one by one", NOT_DONE, "FAILED_PRECONDITION") from None
@@ -121,6 +122,17 @@ async def clear_keys(store: RemoteStore, prefix: bytes) -> None:
             raise NotApplied._because(f"{text}: delete its keys one by one", NOT_DONE, "ABORTED")
         found = response.responses[0].response_range
         found.header.revision = response.header.revision
+
+
+async def _delete(store: RemoteStore, request: rpc.TxnRequest, deadline: float) -> rpc.TxnResponse:
+    """Carry out a result of `_deletion`. If several threads or tasks clear a large view at once, the leader refuses the
+    later ones, but has applied the first by the time it says so."""
+    while True:
+        try:
+            return await store.transact(request, deadline)
+        except NotApplied as error:
+            if error._kind is not FailureKind.COMPARISON_LIMIT or monotonic() >= deadline:
+                raise
 
 
 def _deletion(prefix: bytes, tickets: Iterable[bytes], revision: int | None) -> rpc.TxnRequest:
