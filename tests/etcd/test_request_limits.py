@@ -1,5 +1,6 @@
 """MAX_REQUEST_BYTES and MAX_TXN_OPS."""
 
+import asyncio
 import base64
 import json
 from types import SimpleNamespace
@@ -8,7 +9,7 @@ from urllib.request import urlopen
 import grpc
 import pytest
 
-from raftkv import NotApplied, Put
+from raftkv import AsyncClient, NotApplied, Put
 from raftkv.testing import RaftCluster
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.etcd_calls import Calls, Watching
@@ -103,6 +104,23 @@ def test_repeated_comparisons_of_a_large_range_are_refused(cluster, calls):
 
 
 @merge_test
+def test_batch_shares_the_limit_of_comparisons_but_many_tasks_may_clear_a_view(cluster):
+    every = rpc.Compare(key=b"view/", range_end=b"view0", result=rpc.Compare.GREATER)
+
+    async def main():
+        async with AsyncClient(cluster.addresses) as client:
+            await asyncio.gather(*[client.set(f"view/{n}", "1") for n in range(2000)])
+            sent = [client.transaction([SimpleNamespace(compare=lambda: every)], Put("k", "")) for _ in range(200)]
+            first, *others = await asyncio.gather(*sent, return_exceptions=True)
+            assert first.succeeded
+            assert any(isinstance(each, NotApplied) and "same keys too often" in str(each) for each in others)
+            await asyncio.gather(*[client.view("view/").clear() for _ in range(200)])
+            assert await client.keys("view/") == []
+
+    asyncio.run(main())
+
+
+@merge_test
 def test_size_is_checked_before_a_request_is_decoded(calls):
     def refusal_of(method, data):
         return refusal(lambda: calls.channel.unary_unary(f"/etcdserverpb.{method}")(data, timeout=30))
@@ -136,6 +154,9 @@ def test_library_gets_definite_refusals_and_can_use_long_keys_that_are_stored(cl
             lambda: client.semaphore(long, 2).acquire(),
             lambda: client.watch(long).next(30),
             lambda: client.watch("k" * 3 * MIB).next(30),
+            lambda: client.watch("k" * 20 * MIB).next(30),
+            lambda: client.watch("a", "k" * 20 * MIB).next(30),
+            lambda: client.watch(prefix="k" * 8 * MIB).next(30),
         ):
             with pytest.raises(NotApplied, match=r"bytes|larger than max"):
                 refused()

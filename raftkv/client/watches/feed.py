@@ -13,7 +13,7 @@ from itertools import filterfalse
 from typing import Final, Literal, NamedTuple
 
 from raftkv.client.discovery.search import gave_up
-from raftkv.client.errors import Compacted, Error, NotApplied
+from raftkv.client.errors import Compacted, Error, NotApplied, WrongValue
 from raftkv.client.keys.entries import checked_number
 from raftkv.client.keys.view_keys import is_ticket
 from raftkv.client.runtime.clock import now
@@ -29,6 +29,9 @@ _MAX_WAITING_BYTES: Final = 4 << 20
 """If the events in the buffer take more bytes than this, the watch is paused."""
 _EVENT_BYTES: Final = 300
 """The approximate size of an event in memory without its key and values."""
+_MAX_BOUND_BYTES: Final = 1 << 20
+"""No member accepts a range with a longer bound, whatever its MAX_KEY_BYTES. The request could exceed the transport's
+limit, which would end the stream of all watches. A single key needs no check, since a watch first reads it."""
 
 
 class Event(NamedTuple):
@@ -208,6 +211,8 @@ def feed_opener(
     """Return a function that begins a watch. The hub's `Scheduler` has to call it."""
     if revision is not None:
         checked_number("revision", revision)
+    if keys[1] and (size := max(map(len, keys))) > _MAX_BOUND_BYTES:
+        raise WrongValue(f"a bound of the range has {size} bytes, too many for a watch: watch a shorter prefix")
     # A partial, not a closure: pickling a watch then fails with the store's error.
     return partial(_open_feed, store, keys, revision, previous, state, hides_tickets)
 
