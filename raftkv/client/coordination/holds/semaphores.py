@@ -67,9 +67,9 @@ class AsyncSemaphore(AsyncReleasing):
         ttl = checked_ttl(ttl)
         self._new_permit = partial(shared_lock, renewer, name, ttl, on_lost, PERMIT, count)
         self._permits = Permits()
-        self._deferred: list[set[AsyncLock]] = []
-        """One set for each `with` block that has ended without knowing which permit was its own. The set has all
-        permits that were held at that moment, so it includes the block's permit."""
+        self._deferred: list[int] = []
+        """For each `with` block that has ended without knowing which permit was its own, the time of its end
+        (`Permits.now`). Its permit is one of those that were added before."""
         self._renewer = renewer
 
     def __repr__(self) -> str:
@@ -93,32 +93,37 @@ class AsyncSemaphore(AsyncReleasing):
         """Release the block's permit. If it is unknown which one that is, defer the release: a guess could take the
         permit of a block that is still open."""
         if own := self._own_permits():
-            return await self._release_next(own)
+            await self._release_next(own)
+            return
         self._renewer.store.renew()
-        if len(candidates := call_locked(renewal_lock(), self._defer_if_ambiguous)) > 1:
-            return self._release_deferred()
-        return await self._release_next(Group.fromkeys(candidates, ()))
+        if len(candidates := call_locked(renewal_lock(), self._defer_if_ambiguous)) <= 1:
+            await self._release_next(Group.fromkeys(candidates))
+        elif not self._permits.has_more_than(len(self._deferred), self._renewer.epoch):  # else a block is still open
+            self._release_deferred()
 
-    def _defer_if_ambiguous(self) -> set[AsyncLock]:
-        """Return the permits that the ending block may have. The permits and blocks of a parent process don't count."""
-        candidates = {permit for permit in [*self._permits.held] if permit._epoch == self._renewer.epoch}
+    def _defer_if_ambiguous(self) -> list[AsyncLock]:
+        """Return at most two permits that the ending block may have. Those of a parent process don't count."""
+        candidates = [permit for permit, _ in self._permits.oldest(2, self._renewer.epoch)]
         if len(candidates) > 1:
-            self._deferred = [*(earlier for earlier in self._deferred if earlier & candidates), candidates]
+            self._deferred.append(self._permits.now())
         return candidates
 
     def _release_deferred(self) -> None:
         """Release the permits that no open block can be using, without waiting for the cluster."""
 
         def release_unused() -> None:
-            # Each set in `_deferred` includes all permits of the earlier sets that are still held. So if the n-th set
-            # has at most n permits that are still held, each of them belongs to one of the first n ended blocks.
-            for ended in range(len(self._deferred), 0, -1):
-                if len(unused := self._deferred[ended - 1].intersection([*self._permits.held])) <= ended:
-                    del self._deferred[:ended]
-                    for permit in unused:
-                        if self._permits.remove(permit):
-                            permit.give_back()
-                    return
+            # If at most n held permits are older than the n-th end, each belongs to one of the first n ended blocks.
+            permits = self._permits.oldest(len(self._deferred) + 1, self._renewer.epoch)
+            older = unused = settled = 0
+            for ended, time in enumerate(self._deferred, 1):
+                while older < len(permits) and permits[older][1] < time:
+                    older += 1
+                if older - unused <= ended - settled:
+                    unused, settled = older, ended
+            del self._deferred[:settled]
+            for permit, _ in permits[:unused]:
+                if self._permits.remove(permit):
+                    permit.give_back()
 
         if self._deferred:
             call_locked(renewal_lock(), release_unused)

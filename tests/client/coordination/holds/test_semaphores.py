@@ -9,6 +9,8 @@ from itertools import permutations
 from types import SimpleNamespace
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from raftkv import AsyncClient, NotHeld
 from raftkv.client.coordination.holds.semaphores import AsyncSemaphore
@@ -187,3 +189,56 @@ def test_release_does_not_visit_the_other_permits(is_owner):
 
     released = []
     assert cost(300) <= 11 * cost(30)
+
+
+class UnknownPermit:
+    """A permit of a block that ends in another scope."""
+
+    def __init__(self, semaphore):
+        self._epoch = semaphore._renewer.epoch
+        self.is_held = True
+        semaphore._permits.add(self, self, self)
+
+    def give_back(self):
+        self.is_held = False
+
+    async def release(self):
+        self.give_back()
+
+
+def offline_semaphore():
+    renewer = SimpleNamespace(for_threads=True, epoch=0, store=SimpleNamespace(renew=lambda: None))
+    return AsyncSemaphore(renewer, "many", 1000, 10, None)
+
+
+def test_deferred_end_does_not_visit_the_other_permits():
+    def cost(count):
+        semaphore = offline_semaphore()
+        permits = [UnknownPermit(semaphore) for _ in range(count)]
+        lines = lines_run(lambda: [finish(semaphore._end_block(False).__await__()) for _ in permits])
+        assert not any(permit.is_held for permit in permits)
+        return lines
+
+    assert cost(300) <= 11 * cost(30)
+
+
+@given(st.integers(0, 2), st.lists(st.tuples(st.sampled_from(["enter", "enter", "end", "release"]), st.integers(0, 9))))
+def test_deferred_permit_is_released_once_no_block_of_that_time_is_open(inherited, steps):
+    semaphore = offline_semaphore()
+    of_parent = [UnknownPermit(semaphore) for _ in range(inherited)]
+    semaphore._renewer.epoch += 1
+    permits, in_use, deferred = [], [], []
+    for step, choice in steps:
+        if step == "enter" or not in_use:
+            permits.append(UnknownPermit(semaphore))
+            in_use.append(permits[-1])
+            continue
+        permit = in_use.pop(choice % len(in_use))
+        if step == "end":
+            deferred.append({each for each in permits if each.is_held})
+            finish(semaphore._end_block(False).__await__())
+        else:
+            finish(semaphore._release_next(semaphore._permits.of_callers[permit]).__await__())
+        assert all(each.is_held for each in in_use + of_parent)
+        if deferred and deferred[-1].isdisjoint(in_use):
+            assert not any(each.is_held for each in deferred[-1])
