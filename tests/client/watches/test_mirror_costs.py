@@ -1,6 +1,8 @@
 """A mirror applies changes in place, and other threads still see whole transactions."""
 
+import asyncio
 import sys
+import time
 
 from raftkv.client.watches.feed import Event
 from raftkv.client.watches.mirror import _Copy
@@ -40,3 +42,19 @@ def test_reader_sees_all_or_nothing_of_a_transaction_at_every_step():
         sys.settrace(previous)
     before = ((b"0", b"v"), (b"1", b"v"), (b"2", b"v"), 3, True, b"v", None)
     assert seen == {before, ((b"2", b"v"), (b"new", b"v"), 2, False, "none", b"v")}
+
+
+async def test_on_change_takes_as_long_for_each_key_of_a_large_backlog():
+    async def seconds_per_key(count):
+        """Finding the first key of a dict runs no lines, so this has to measure the time."""
+        done = asyncio.Event()
+        mirror = _Copy(None, lambda key, value: key == b"%d" % (count - 1) and done.set())
+        mirror._apply([Event("put", b"%d" % n, b"v", 1) for n in range(count)])
+        began = time.thread_time()
+        calls = asyncio.create_task(mirror._call_back(mirror._on_change))
+        await done.wait()
+        seconds = time.thread_time() - began
+        calls.cancel()
+        return seconds / count
+
+    assert min([await seconds_per_key(100_000) for _ in range(2)]) <= 4 * await seconds_per_key(5000)
