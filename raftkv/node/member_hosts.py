@@ -109,10 +109,11 @@ class MemberHosts:
             self._resolved[name] = [str(place[4][0]) for place in places]
 
     def _use_own_address(self) -> None:
-        """Let this member's connections come from its listed address, which is the one that the others trust."""
+        """Let the connections to other members come from this one's listed address, which is the one that they trust.
+        A program that embeds the node keeps the system's choice for its other connections."""
         membership = self._membership()
         own = _host_of(membership.address_of(membership.me))
-        connecting.connect_from(self._resolved.get(own, (own,)))
+        connecting.connect_from(self._resolved.get(own, (own,)), self.includes)
 
 
 @lru_cache(1024)

@@ -16,7 +16,7 @@ from pathlib import Path
 import grpc
 import pytest
 
-from raftkv import Client, Error, NotApplied
+from raftkv import Client, Error, NotApplied, RaftNode
 from raftkv.doctor.member_checks import check_trust
 from raftkv.doctor.view import look
 from raftkv.protocol.relay import HEADER
@@ -244,6 +244,14 @@ def translation(directory):
             node.start()
         site.check_each_can_lead()
         assert findings() == []
+
+
+def embedded(directory):
+    """A program with a node on a public address still calls another cluster from its private address."""
+    with Site(directory) as site:
+        site.start()
+        with RaftNode(1, f"{STRANGER}:7002", directory / "embedded"), Client(site.addresses, SECONDS) as client:
+            client.set("k", "v")
 
 
 def ipv6(directory):

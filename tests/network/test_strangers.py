@@ -19,7 +19,7 @@ from tests.support.releases import LAST_RELEASE, has_commit
     "words",
     [
         *(f"{scenario} {transport}" for scenario in ("members", "snapshot") for transport in TRANSPORTS),
-        *("changes", "translation", "ipv6", "tls", "upgrade"),
+        *("changes", "translation", "embedded", "ipv6", "tls", "upgrade"),
     ],
 )
 def test_only_members_and_private_networks_are_served(words, tmp_path):

@@ -17,7 +17,7 @@ import os
 import re
 import socket
 import threading
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from ipaddress import ip_address
@@ -96,22 +96,28 @@ def avoid(address: str, peer: str = "") -> None:
         _names.latest[host, int(port)] = latest, False
 
 
-def connect_from(hosts: Iterable[str]) -> None:
+def connect_from(hosts: Iterable[str], applies_to: Callable[[str], bool] = lambda _: True) -> None:
     """Let this process's connections to other machines come from one of these IP addresses, if this machine has it.
-    Otherwise a machine with several addresses chooses by its routes. Names and loopback addresses are ignored."""
+    Otherwise a machine with several addresses chooses by its routes. Names and loopback addresses are ignored.
+    `applies_to` says whether this holds for connections to an IP address, and must not wait."""
     global _sources
     sources: dict[int, str] = {}
     for host in map(system_host, hosts):
         with suppress(ValueError):
             if not (address := ip_address(host)).is_loopback and not address.is_unspecified:
                 sources.setdefault(socket.AF_INET6 if address.version == 6 else socket.AF_INET, host)
-    _sources = sources
+    _sources = sources, applies_to
 
 
 def _with_sources(places: list[SocketAddress]) -> list[tuple[SocketAddress, str]]:
     """Pair each address with the IP address to connect from, which is empty if the system chooses. The system's choice
     is tried too, since a machine may have an address from which it can't send, such as a load balancer's."""
-    bound = [(place, source) for place in places if (source := _sources.get(place[0])) and _must_bind(place, source)]
+    sources, applies_to = _sources
+    bound = [
+        (place, source)
+        for place in places
+        if (source := sources.get(place[0])) and applies_to(place[4][0]) and _must_bind(place, source)
+    ]
     return [*bound, *((place, "") for place in places)]
 
 
@@ -294,8 +300,8 @@ def _look_up(host: str, port: int, flags: int = 0) -> list[SocketAddress]:
 
 
 _names = _Names()
-_sources: dict[int, str] = {}
-"""Address family -> the IP address to connect from (`connect_from`)."""
+_sources: tuple[dict[int, str], Callable[[str], bool]] = {}, bool
+"""Address family -> the IP address to connect from; and to which addresses this applies (`connect_from`)."""
 _connections: Final = WeakSet[socket.socket]()
 
 
