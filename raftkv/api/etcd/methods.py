@@ -61,12 +61,13 @@ class UnaryMethod:
                 meter.response_bytes = len(data)
                 call.respond(stream_message(data) if self._is_streamed else data)
 
+        credentials: Any = call
         has_users = self._callers.state.auth.enabled
         if not has_users:
             # A login is possible from anywhere: this member may not know yet that authentication is on.
             if self._path != LOGIN or self._callers.needs_init:
-                self._callers.admit(cast(Any, call))
-        elif self._is_open and self._path != LOGIN and self._callers.refusal(cast(Any, call), reads_data=False):
+                self._callers.admit(credentials)
+        elif self._is_open and self._path != LOGIN and self._callers.refusal(credentials, reads_data=False):
             self._guard.identify(self._path, call)
         if self._is_open or not has_users:
             # Record only the name of an existing user: any other name may be a password.
