@@ -18,6 +18,7 @@ from functools import partial
 from typing import Any, Final
 
 from raftkv.client.discovery.cluster import Cluster
+from raftkv.client.errors import NotApplied
 from raftkv.client.pipeline.calls import PENDING, LoneCall, PendingCall
 from raftkv.client.pipeline.driver import CLOSE_S, GRACE_S, IDLE_TICK_S, LONG_TICK_S, QUIET_S, TICK_S, Driver
 from raftkv.client.pipeline.futures import CallFuture, Futures
@@ -243,9 +244,11 @@ class BlockingDriver(Driver):
         try:
             future = self._futures.pending[call] = CallFuture(call, self._futures)
             self.submit(call)
-        except BaseException:
+        except BaseException as error:
             self._futures.pending.pop(call, None)
             self.abandon(call)
+            if isinstance(error, NotApplied):
+                self._futures.count_failure(future, str(error))
             raise
         return future
 

@@ -143,7 +143,7 @@ class Futures:
             Future.cancel(future)
             future.set_running_or_notify_cancel()  # for `wait` and `as_completed`
         elif isinstance(call.outcome, Error):
-            self._count_failure(future, str(call.outcome))
+            self.count_failure(future, str(call.outcome))
             future.set_exception(call.outcome)
         else:
             future.set_result(call.outcome)
@@ -194,7 +194,7 @@ class Futures:
             self._reads_errors = True
             self._failures = 0
 
-    def _count_failure(self, future: CallFuture, text: str) -> None:
+    def count_failure(self, future: CallFuture, text: str) -> None:
         """Count a future's write as failed. This is idempotent."""
         is_logged = future._call.kind == WRITE and (self._is_closing or not self._reads_errors)
         if is_logged and vars(future).setdefault("_counted_by", token := object()) is token:
@@ -207,9 +207,9 @@ class Futures:
             return
         for future in filter(None, [*self.pending.copy().values(), self._completing]):
             if (outcome := future._call.outcome) is PENDING:
-                self._count_failure(future, "the program has ended; the write may have been applied")
+                self.count_failure(future, "the program has ended; the write may have been applied")
             elif isinstance(outcome, Error):
-                self._count_failure(future, str(outcome))
+                self.count_failure(future, str(outcome))
         count, self._failures = self._failures, 0
         if count:
             text = "raftkv: %d of the writes that were begun with *_async calls failed. The last error: %s"

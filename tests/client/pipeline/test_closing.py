@@ -1,5 +1,6 @@
 """Closing a client, and the end of a program, wait for pipelined writes, and log those that fail."""
 
+import _thread
 import re
 import signal
 import subprocess
@@ -8,6 +9,7 @@ import textwrap
 import threading
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
+from unittest.mock import Mock
 
 import pytest
 
@@ -93,6 +95,21 @@ def test_close_in_a_callback_lets_the_other_writes_finish(cluster):
     second.set()
     assert write.exception(LONG) is None
     wait_until(lambda: client._driver.worker.is_over, "the client has ended")
+
+
+def test_write_that_a_callback_begins_during_close_is_logged(cluster, caplog):
+    cluster.elect(0)
+    client = Client(cluster.addresses, 3600)
+    client.get_async("key").add_done_callback(lambda _: client.set_async("copy", ""))
+    client.close()
+    assert logged_failures(caplog.text) == [1]
+
+
+def test_write_that_finds_no_thread_is_logged(cluster, caplog, monkeypatch):
+    with Client(cluster.addresses, LONG) as client, monkeypatch.context() as patch:
+        patch.setattr(_thread, "start_new_thread", Mock(side_effect=RuntimeError("can't start new thread")))
+        client.set_async("key", "")
+    assert logged_failures(caplog.text) == [1]
 
 
 @slow_test
