@@ -78,6 +78,8 @@ _SMALL: Final[dict[str, Call]] = {
     "ELECT": _lines("ELECT shop/election a -- true"),
     "SCHEDULES": _lines("SCHEDULES"),
     "QUEUES": _lines("QUEUES", "QUEUES shop/backlog"),
+    "JOBS": _lines("JOBS shop/backlog --limit 10"),
+    "PAUSE, RESUME": _lines("PAUSE shop/backlog", "RESUME shop/backlog"),
     "ENQUEUE, CANCEL": _lines("ENQUEUE shop/backlog 1 --id a", "CANCEL shop/backlog a"),
     "CANCEL: by force": lambda shop: _run(shop, f"CANCEL shop/backlog {shop.backlog.put(1)} --force"),
     "FAILED: ten": _lines("FAILED shop/backlog --limit 10"),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from itertools import islice
 from typing import Any, Final
 
 from benchmarks.full_store.shop import ENDS_SECURITY, NEEDS_MEMBERS, Call, Shop, Table, unused_address, use
@@ -85,6 +86,13 @@ def _work(shop: Shop, queue: Any) -> None:
     queue.work(lambda _: stop.set(), stop=stop)
 
 
+def _fail_job(shop: Shop) -> None:
+    queue = shop.client.queue("shop/mails")
+    id = queue.put(1, ordering_key="anna")
+    queue.take().fail("no such address")
+    del queue.failed[id]
+
+
 def _clear_queue(shop: Shop) -> None:
     queue = shop.client.queue("shop/mails")
     queue.put(1)
@@ -145,6 +153,7 @@ _SMALL: Final[dict[str, Call]] = {
     "keys: three": lambda shop: shop.client.keys("shop/flags/"),
     "keys_async: three": lambda shop: shop.client.keys_async("shop/flags/").result(),
     "items: three": lambda shop: shop.client.items("shop/flags/"),
+    "scan: the oldest ten": lambda shop: [*islice(shop.client.scan("shop/events/"), 10)],
     "range: the oldest ten": lambda shop: shop.client.range(prefix="shop/events/", limit=10),
     "range: the newest ten": lambda shop: shop.client.range(prefix="shop/events/", limit=10, descending=True),
     "range: the newest ten at an earlier revision": _old_page,
@@ -181,6 +190,10 @@ _SMALL: Final[dict[str, Call]] = {
     "QueueGroup.work": lambda shop: _work(shop, shop.client.queue_group(["shop/mails", "shop/backlog"])),
     "Queue.putting": lambda shop: shop.client.transaction(then=shop.backlog.putting(1, priority=1)),
     "Queue.cancel": lambda shop: shop.backlog.cancel(shop.backlog.put(1, delay=600)),
+    "Job.acking": lambda shop: (shop.backlog.put(1), shop.client.transaction(then=shop.backlog.take().acking())),
+    "Job.fail": _fail_job,
+    "Queue.job": lambda shop: shop.backlog.job("00000000"),
+    "Queue.pause, Queue.resume": lambda shop: (shop.backlog.pause(), shop.backlog.resume()),
     "Queue.count": lambda shop: shop.backlog.count(),
     "Queue.stats": lambda shop: shop.backlog.stats(),
     "Queue.retry": lambda shop: shop.backlog.retry(shop.failed_job()),

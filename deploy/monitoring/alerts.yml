@@ -407,11 +407,12 @@ groups:
           description: >-
             The queue has no workers, or too few. The command QUEUES shows how many jobs are running.
 
-      # A backlog takes memory on every member. One that is shrinking needs no operator.
+      # A backlog takes memory on every member. One that is shrinking needs no operator, and a pause is deliberate.
       - alert: RaftkvQueueGrows
         expr: >-
           max by (job, queue) (raftkv_queue_jobs{job=~"raftkv.*", state="waiting"}) > 10000
           and max by (job, queue) (delta(raftkv_queue_jobs{job=~"raftkv.*", state="waiting"}[5m])) > 0
+          unless max by (job, queue) (raftkv_queue_paused{job=~"raftkv.*", queue!="(others)"}) > 0
         for: 10m
         labels: { severity: warning }
         annotations:

@@ -669,6 +669,18 @@ tests:
         exp_samples:
           - { labels: '{alertname="RaftkvQueueGrows"}', value: 1 }
 
+  # The backlog of a paused queue grows.
+  - interval: 1m
+    input_series:
+      - series: 'raftkv_queue_jobs{job="raftkv",queue="mail",state="waiting"}'
+        values: '20000+100x30'
+      - series: 'raftkv_queue_paused{job="raftkv",queue="mail"}'
+        values: '1x30'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 29m
+        exp_samples: []
+
   # A job has failed.
   - interval: 1m
     input_series:

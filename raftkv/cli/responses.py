@@ -21,6 +21,8 @@ from raftkv.cli.streams import is_terminal
 from raftkv.cli.top.live import text_of
 from raftkv.cli.words import QUOTES, needs_quotes, printable, quoted, to_bytes, to_text
 from raftkv.client.client import ClusterMember, Error, NodeStatus, OutcomeUnknown
+from raftkv.client.coordination.queues.failure_records import JobFailure
+from raftkv.client.coordination.queues.job_status import JobStatus
 from raftkv.client.coordination.schedules.schedule_status import ScheduleRun, ScheduleStatus
 from raftkv.client.keys.entries import Entry
 from raftkv.client.keys.space import Quota, Usage
@@ -98,13 +100,16 @@ class QueueRow(NamedTuple):
     """The jobs that workers hold. They are listed only if the command names the queue."""
     reserved: int
     """How many of the `running` jobs only wait in their workers."""
+    is_paused: bool = False
 
 
 class FailedJobs(list[Entry]):
-    """The result of FAILED at a terminal. The key of each entry is the id of a job."""
+    """The result of FAILED. The key of each entry is the id of a job."""
 
+    failures: list[JobFailure | None]
+    """The record of each job. Only the JSON output has them."""
     reasons: list[str]
-    """For each job, a line that says why it has failed. The JSON output does not have them."""
+    """For each job, a line that says why it has failed. The list is empty unless the output is a terminal."""
 
 
 class NameLines(list[bytes]):
@@ -151,7 +156,7 @@ class Results(NamedTuple):
     revision: int
 
 
-Row = bytes | None | Entry | HeldLock | QueueRow | Quota | ScheduleStatus | NodeStatus | ClusterMember
+Row = bytes | None | Entry | HeldLock | JobStatus | QueueRow | Quota | ScheduleStatus | NodeStatus | ClusterMember
 Value = str | bytes | None | int | Event | LockHolder | Results | Report | Usage | ClientList | Moment | Sequence[Row]
 """The result of a command. "OK" and the help text are str; keys and values are bytes."""
 
@@ -164,7 +169,7 @@ class TextPrinter:
 
     def value(self, value: Value) -> None:
         match value:
-            case FailedJobs():
+            case FailedJobs() if value.reasons:
                 for job, reason in zip(value, value.reasons, strict=True):
                     self._write(_words(job.key, job.value) + to_bytes(f"  {reason}\n"))
             case NameLines():
@@ -174,6 +179,7 @@ class TextPrinter:
                 self._write(b"".join(line + b"\n" for line in lines if isinstance(line, bytes)))
                 self._write(b"".join(_words(row.key, row.value) for row in value if isinstance(row, Entry)))
                 self._write(b"".join(_named(row) for row in value if isinstance(row, HeldLock | QueueRow | Quota)))
+                self._write(b"".join(_job_line(row) for row in value if isinstance(row, JobStatus)))
                 self._write(b"".join(_schedule_lines(row) for row in value if isinstance(row, ScheduleStatus)))
                 self._status([row for row in value if isinstance(row, NodeStatus)])
                 self._members([row for row in value if isinstance(row, ClusterMember)])
@@ -399,6 +405,7 @@ def _named(row: HeldLock | QueueRow | Quota) -> bytes:
         text = f" uses {show_bytes(row.size)} of its quota of {show_bytes(row.max_bytes)}{', and evicts' * row.evict}"
     else:
         text = f" waiting {row.waiting} running {row.running} delayed {row.delayed} failed {row.failed}"
+        text += " paused" * row.is_paused
         text += f" oldest {int(row.oldest_age)} s" if row.oldest_age else ""
         text += f" longest hold {show_age(row.longest_hold)}" if row.longest_hold >= 1 else ""
         text += f" reserved {row.reserved}" if row.reserved else ""
@@ -411,6 +418,15 @@ def _named(row: HeldLock | QueueRow | Quota) -> bytes:
             text += f", {job.state}" if job.state else ""
             text += f", task {job.task}[{job.task_id}]" if job.task else ""
     return _words(row[0]).removesuffix(b"\n") + text.encode() + b"\n"
+
+
+def _job_line(job: JobStatus) -> bytes:
+    text = f" {job.state} attempts {job.attempts}"
+    text += "" if job.holder is None else f", held by {job.holder or 'an unknown process'}"
+    text += "" if job.due is None else f", due at {show_time(job.due)}"
+    text += "" if job.ordering_key is None else f", ordering key {job.ordering_key}"
+    text += ", behind an earlier job" * job.is_blocked
+    return _words(to_bytes(job.id)).removesuffix(b"\n") + to_bytes(printable(to_bytes(text))) + b"\n"
 
 
 def _schedule_lines(schedule: ScheduleStatus) -> bytes:
@@ -439,10 +455,13 @@ _JSON_NAMES: Final = {"is_lower_bound": "is_at_least", "is_election_or_schedule"
 """Fields whose JSON names differ, since programs rely on the names with which they were released."""
 
 
-def _as_json(value: Value | Row | ScheduleRun | datetime) -> Any:
+def _as_json(value: Value | Row | ScheduleRun | JobFailure | datetime) -> Any:
     match value:
         case tuple() if hasattr(value, "_asdict") and not isinstance(value, Report):
             return {_JSON_NAMES.get(name, name): _as_json(item) for name, item in value._asdict().items()}
+        case FailedJobs():
+            pairs = zip(value, value.failures, strict=True)
+            return [{**_as_json(job), "failure": _as_json(failure)} for job, failure in pairs]
         case list():
             return [_as_json(item) for item in value]
         case bool():
@@ -453,7 +472,7 @@ def _as_json(value: Value | Row | ScheduleRun | datetime) -> Any:
             return [asdict(finding) for finding in value.findings]
         case NodeStatus() | ClusterMember():
             return asdict(value)
-        case ScheduleStatus() | ScheduleRun():
+        case ScheduleStatus() | ScheduleRun() | JobStatus() | JobFailure():
             return {name: _as_json(item) for name, item in vars(value).items()}
         case datetime():
             return value.isoformat(timespec="milliseconds")

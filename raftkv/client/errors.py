@@ -102,10 +102,10 @@ class NotHeld(NotApplied, RuntimeError):
 
 
 class Compacted(NotApplied):
-    """The cluster's history no longer has changes that a watch has to report. Newer changes have displaced them, or a
-    client has compacted the history."""
+    """The cluster's history no longer has changes that a watch has to report, or the revision of a scan. Newer changes
+    have displaced them, or a client has compacted the history."""
 
-    def __init__(self, revision: int) -> None:
-        super().__init__(f"changes before revision {revision} are no longer kept", "OUT_OF_RANGE")
+    def __init__(self, revision: int, text: str = "") -> None:
+        super().__init__(text or f"changes before revision {revision} are no longer kept", "OUT_OF_RANGE")
         self.revision = revision
-        """The first revision at which a watch can begin."""
+        """The first revision at which a watch can begin. After a scan, it is only a lower bound."""

@@ -1,5 +1,5 @@
 """The errors of requests in etcd's API. Status and text are the same as etcd's, since clients check both. Only
-MALFORMED and the errors of increments and quotas do not exist in etcd."""
+MALFORMED and the errors of increments, quotas and locks do not exist in etcd."""
 
 from __future__ import annotations
 
@@ -60,6 +60,16 @@ QUOTA_EXCEEDED: Final = _stored(31, StatusCode.RESOURCE_EXHAUSTED, "a prefix wou
 QUOTA_OVERLAPS: Final = _stored(32, StatusCode.FAILED_PRECONDITION, "the prefix overlaps another one that has a quota")
 QUOTA_OF_ROOT: Final = _stored(33, StatusCode.PERMISSION_DENIED, "only root may change a quota that root has set")
 TOO_MANY_QUOTAS: Final = _stored(34, StatusCode.FAILED_PRECONDITION, "the cluster has too many quotas: remove one")
+NAME_OF_SHARED_LOCK: Final = _stored(
+    35,
+    StatusCode.FAILED_PRECONDITION,
+    "the name is in use as a read-write lock or a semaphore, which a plain lock would not exclude: use another name",
+)
+NAME_OF_PLAIN_LOCK: Final = _stored(
+    36,
+    StatusCode.FAILED_PRECONDITION,
+    "the name is in use as a plain lock, election or schedule, which this lock would not exclude: use another name",
+)
 
 
 def error_of(number: int, details: bytes | None) -> RpcError:

@@ -333,7 +333,12 @@ TOPICS: Final[Mapping[str, Mapping[str, Row]]] = {
         "raftkv_queue_oldest_age_seconds": Row(
             GAUGE,
             "On the leader: the longest time that a job has been waiting since it was enqueued, its delay ended, or "
-            "it was last attempted.",
+            "it was last attempted. It is 0 while the queue is paused.",
+            labels="queue",
+        ),
+        "raftkv_queue_paused": Row(
+            GAUGE,
+            "On the leader: 1 if the queue is paused, and otherwise 0. For `(others)`, the number of paused queues.",
             labels="queue",
         ),
         "raftkv_queue_longest_hold_seconds": Row(

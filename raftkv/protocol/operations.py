@@ -64,6 +64,8 @@ class Code(IntEnum):
     SET_QUOTA = 30
     PUT_JOB_WITH_OPTIONS = 40
     TAKE_ANY_JOB = 41
+    PUT_ORDERED_JOB = 42
+    PAUSE_QUEUE = 43
 
 
 class Returns(Enum):
@@ -151,6 +153,10 @@ OPERATIONS: Final[dict[int, Row]] = {
     Code.TAKE_JOB: _of_worker("TAKE-JOB", ops.TakeJob, Returns.VALUE, version=8),
     Code.PUT_JOB_WITH_OPTIONS: Row("PUT-JOB", ops.PutJobWithOptions, Returns.CONDITION, Needs.WRITE, version=9),
     Code.TAKE_ANY_JOB: _of_worker("TAKE-ANY-JOB", ops.TakeAnyJob, Returns.VALUE, version=9),
+    Code.PUT_ORDERED_JOB: Row("PUT-JOB", ops.PutOrderedJob, Returns.CONDITION, Needs.WRITE, version=11),
+    Code.PAUSE_QUEUE: Row(
+        "PAUSE-QUEUE", ops.PauseQueue, Returns.CONDITION, Needs.READ_WRITE, version=11, has_reserve=True
+    ),
     Code.ACK_JOB: _of_worker("ACK-JOB", ops.AckJob, Returns.CONDITION, version=8),
     Code.RETURN_JOB: _of_worker("RETURN-JOB", ops.ReturnJob, Returns.CONDITION, version=8),
     Code.INCREMENT_EXISTING: Row(

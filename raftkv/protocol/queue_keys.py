@@ -13,10 +13,19 @@ counts only if it is not older than the job. A job that expires has a time to li
 A worker may record why a job was set aside at `<name>/.taken/.failed/<id>`. The state machine takes that for the hold
 of a job that does not exist, since no id has the segment `.failed`, and so ignores it. The same applies to the marker
 `<name>/.taken/.taken/<id>`, by which workers count how often they have died during a job.
+
+From version 11 of the state machine on, keys under `<name>/.taken/.jobs/` decide who gets a job. They are no holds
+either, and count only with a value of the right form:
+
+* `paused` stops all takes.
+* `order/<id>` holds a job's `Order`. Like a priority, it counts only if it is not older than the job.
+* `failed/<id>` holds that of a failed job. The state machine moves an order with its job, and deletes it with its job,
+  whichever write has moved or deleted the job. So clients need not know these keys.
 """
 
 from __future__ import annotations
 
+import re
 import struct
 from collections.abc import Iterable
 from typing import Final, NamedTuple
@@ -25,13 +34,23 @@ JOBS, TAKEN, FAILED = b"/.jobs/", b"/.taken/", b"/.failed/"
 PRIORITY: Final = TAKEN + b".priority/"
 FAILURE_RECORDS: Final = TAKEN + b".failed/"
 CRASH_MARKERS: Final = TAKEN + b".taken/"
+CONTROL: Final = TAKEN + b".jobs/"
+PAUSE: Final = CONTROL + b"paused"
+ORDER: Final = CONTROL + b"order/"
+FAILED_ORDER: Final = CONTROL + b"failed/"
+PAUSED: Final = b"paused 1"
+"""The value of the key PAUSE."""
+MAX_ORDERING_KEY_BYTES: Final = 1024
 MAX_PRIORITY: Final = 255
 """The highest priority of a job. The lowest is the negative of this."""
 MAX_GROUP: Final = 1000
 """The largest number of queues that one request for a job may name."""
+MAX_LISTED_JOBS: Final = 1000
+"""The most jobs in a response to the call "Jobs"."""
 IN_QUEUES: Final = b"/."
 """All keys of queues contain this."""
 _HEAD: Final = struct.Struct("<Q?I")
+_ORDER_VALUE: Final = re.compile(rb"order ([0-9]{1,9}) (.+)", re.DOTALL)
 
 
 def split_key(key: bytes) -> tuple[bytes, bytes, bytes]:
@@ -70,13 +89,29 @@ def split_names(joined: bytes) -> list[bytes]:
     return joined.split(JOBS, MAX_GROUP)[:MAX_GROUP]
 
 
+class Order(NamedTuple):
+    """Jobs with the same `key` are ordered by their create revisions, then by `position`, and then by their ids."""
+
+    key: bytes
+    position: int = 0
+    """The position of the job's put within its transaction."""
+
+    def encode(self) -> bytes:
+        return b"order %d %s" % (self.position, self.key)
+
+
+def decode_order(value: bytes) -> Order | None:
+    found = _ORDER_VALUE.fullmatch(value)
+    return Order(found[2], int(found[1])) if found else None
+
+
 class TakenJob(NamedTuple):
     id: bytes
     """The job's id. After a take from several queues, it is the job's whole key."""
     value: bytes
     attempts: int
     has_more: bool
-    """Whether other jobs were free."""
+    """Whether other jobs were free, or were waiting behind this one."""
 
     def encode(self) -> bytes:
         return _HEAD.pack(self.attempts, self.has_more, len(self.id)) + self.id + self.value

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from raftkv.protocol.key_ranges import prefix_range
 from raftkv.protocol.layout import Expected, Key, LeaseId, Number, Seconds, Tail, Value
 from raftkv.protocol.lock_keys import HOLDERS, QUEUE, bounds
-from raftkv.protocol.queue_keys import FAILED, JOBS, TAKEN, split_names
+from raftkv.protocol.queue_keys import FAILED, JOBS, PAUSE, TAKEN, split_names
 
 Ranges = list[tuple[bytes, bytes]]
 """The first key and the end of each range. The end is empty for a single key."""
@@ -196,6 +196,29 @@ class PutJobWithOptions(NamedTuple):
 
     def ranges(self) -> Ranges:
         return below(self.name, JOBS, TAKEN) if self.delay or self.priority else below(self.name, JOBS)
+
+
+class PutOrderedJob(NamedTuple):
+    name: Key
+    value: Value
+    delay: Seconds
+    priority: Number
+    expires: Seconds
+    id_bytes: Number
+    id_and_key: Tail
+    """The job's id, which has `id_bytes` bytes, followed by its ordering key."""
+
+    def ranges(self) -> Ranges:
+        return below(self.name, JOBS, TAKEN)
+
+
+class PauseQueue(NamedTuple):
+    name: Key
+    pauses: Number
+    """0 resumes the queue."""
+
+    def ranges(self) -> Ranges:
+        return [(self.name + PAUSE, b"")]
 
 
 class TakeAnyJob(NamedTuple):

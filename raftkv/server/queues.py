@@ -9,13 +9,14 @@ from typing import Final
 
 from raftkv.protocol.lock_keys import bounds
 from raftkv.protocol.operations import Code, codes_of, decode_fields, has_any
-from raftkv.protocol.queue_keys import FAILED, split_names
+from raftkv.protocol.queue_keys import FAILED, JOBS, MAX_LISTED_JOBS, TAKEN, split_names
 from raftkv.rpc.errors import RpcError
 from raftkv.server.access.callers import Caller
 from raftkv.server.access.permissions import ReadKeys, permissions_of
 from raftkv.server.backend import Backend
 from raftkv.server.methods import Respond
 from raftkv.server.observation.clients import ClientTable
+from raftkv.server.observation.job_list import describe_failed_job, describe_job, first_jobs
 from raftkv.server.observation.queue_health import add_task_names, health_of
 from raftkv.server.steps import Steps, run_steps
 from raftkv.state.coordination.job_index import JobIndex
@@ -45,7 +46,7 @@ def bytes_to_take(jobs: JobIndex, batch: bytes) -> int:
 
 
 class Queues:
-    """Serves the call "Queues", and the queues on a node's page."""
+    """Serves the calls "Queues" and "Jobs", and the queues on a node's page."""
 
     def __init__(self, backend: Backend, clients: ClientTable) -> None:
         self._clients = clients
@@ -59,6 +60,21 @@ class Queues:
             respond(outcome if isinstance(outcome, RpcError) else b"".join(outcome))
 
         run_steps(self._count(request, caller, 0, serializable=False), join)
+
+    def describe_jobs(self, request: wire.JobsRequest, caller: Caller, respond: Respond) -> None:
+        """Describe one job, or the first jobs of a queue. A failed job is left out unless the caller may read it."""
+        name, id = request.name, request.id
+
+        def read(machine: StateMachine) -> wire.JobsResponse:
+            time_ms = max(machine.time_ms, self._backend.host.status().log_time_ms)
+            if not id:
+                return wire.JobsResponse(jobs=first_jobs(machine, name, min(request.limit, MAX_LISTED_JOBS), time_ms))
+            job = describe_job(machine, name, id, time_ms)
+            if job is None and not caller.renewed().denial([ReadKeys(name + FAILED + id)]):
+                job = describe_failed_job(machine, name, id)
+            return wire.JobsResponse(jobs=[] if job is None else [job])
+
+        self._backend.read(read, caller, respond, keys=[name + JOBS + id, name + TAKEN + id] if id else [])
 
     def count_own_copy(self, caller: Caller, leader_time_ms: int, respond: Respond) -> None:
         """Count the jobs of all queues, also without a leader, and respond with a list of encoded `QueuesResponse`
@@ -91,19 +107,19 @@ class Queues:
 
 
 def _sorted_names(machine: StateMachine, includes_expired: bool) -> list[bytes]:
-    """Return the names of the queues that have jobs, and optionally of those whose jobs have expired."""
+    """Return the names of the queues that have jobs or are paused, and optionally of those whose jobs have expired."""
     jobs = machine.jobs
-    names = jobs.queues.names()
+    names = jobs.queues.names() + [name for name in jobs.paused if name not in jobs.queues]
     if includes_expired:
-        names += [name for name in jobs.recent.expired if name not in jobs.queues]
+        names += [name for name in jobs.recent.expired if name not in jobs.queues and name not in jobs.paused]
     return sorted_in_pieces(names, machine.pause)
 
 
 def _count_next_queues(
     machine: StateMachine, names: deque[bytes], user: Caller, time_ms: int, holds: int
 ) -> Iterator[wire.QueuesResponse.Queue]:
-    """Take the names for one step from the front of `names`, and yield the counts of these queues. Queues without jobs,
-    and queues that the user may not read, are left out."""
+    """Take the names for one step from the front of `names`, and yield the counts of these queues. Queues that have
+    nothing to report, and queues that the user may not read, are left out."""
 
     def get_if_allowed(key: bytes) -> bytes | None:
         return None if user.denial([ReadKeys(key)]) else machine.get(key)
@@ -118,7 +134,7 @@ def _count_next_queues(
             queue.failed = 0
         if holds and (queue.running or queue.health.retried):
             add_task_names(queue.health, name, get_if_allowed)
-        if queue.failed or queue.waiting or queue.running or queue.delayed or queue.health.expired:
+        if queue.failed or queue.waiting or queue.running or queue.delayed or queue.health.expired or queue.is_paused:
             yield queue
         if (held := held + queue.running) >= _HOLDS_PER_STEP:
             break
@@ -129,16 +145,18 @@ def _count_next_queues(
 def count_jobs(machine: StateMachine, name: bytes, time_ms: int, holds: int) -> wire.QueuesResponse.Queue:
     """Count the jobs of a queue by their state. `holds` is as in `QueuesRequest`."""
     health = health_of(machine, name, time_ms, holds) if holds else None
+    is_paused = name in machine.jobs.paused
     if name not in machine.jobs.queues:
-        return wire.QueuesResponse.Queue(name=name, health=health)
+        return wire.QueuesResponse.Queue(name=name, health=health, is_paused=is_paused)
     queue = machine.jobs.queues[name]
     oldest = machine.jobs.oldest(name)
     return wire.QueuesResponse.Queue(
         name=name,
-        waiting=queue.free,
+        waiting=queue.waiting,
         running=len(queue.held) - queue.delayed,
         delayed=queue.delayed,
         failed=queue.failed,
         oldest_age_ms=age_ms(machine.revision_times, create_revision_of(oldest[1]), time_ms) if oldest else 0,
         health=health,
+        is_paused=is_paused,
     )

@@ -31,9 +31,10 @@ from raftkv.protocol.operations import (
     Status,
     has_any,
 )
-from raftkv.protocol.versions import DEADLINES_VERSION, QUEUES_VERSION, STATE_VERSION
+from raftkv.protocol.versions import DEADLINES_VERSION, ORDER_VERSION, QUEUES_VERSION, STATE_VERSION
 from raftkv.raft.types import Entry, EntryKind
 from raftkv.state.auth.auth import Auth
+from raftkv.state.coordination.queues import settle_orders
 from raftkv.state.copy_on_write_dict import PARTS, ShardedDict
 from raftkv.state.deadlines.clock import NEW_CLOCK, Clock, decode_clock_entry
 from raftkv.state.deadlines.expiry import apply_clock_entry, sweep
@@ -158,6 +159,8 @@ class StateMachine(Store):
         self.jobs.handed_out = 0
         before = self.revision
         results = self._apply_operations(entry)
+        if self.jobs.orphans:  # of jobs that have expired outside of an operation
+            settle_orders(self)
         if self.quotas.all:
             self.quotas.finish_entry(self)
         if self.revision != before and self.cluster_version >= QUEUES_VERSION:
@@ -233,6 +236,7 @@ class StateMachine(Store):
 
     def restore(self, state: FrozenState) -> None:
         """Replace the whole state by one from a snapshot. The caller must not use `state` afterwards."""
+        self.cluster_version = state.cluster_version
         self.restore_keys(state.records, state.revision, state.state_bytes, state.history, Leases(state.leases))
         self.largest_bytes = max(self.largest_bytes, self.total_bytes)
         self.jobs.finish_restore(state.time_ms)
@@ -240,7 +244,6 @@ class StateMachine(Store):
         self.quotas.restore(self, state.quotas)
         self.alarms = set(state.alarms)
         self.auth = state.auth
-        self.cluster_version = state.cluster_version
         self.has_renewals = state.has_renewals
         self.profiles = state.profiles
         self.schemes = state.schemes
@@ -262,6 +265,8 @@ class StateMachine(Store):
         version = decode_version(payload)
         require_known_version(version, "the cluster's log")
         self.cluster_version = max(self.cluster_version, version)
+        if self.cluster_version >= ORDER_VERSION:
+            self.jobs.enable_control_keys()
         self.profiles, self.schemes = with_announced(self.profiles, self.schemes, payload)
         try:
             settings = decode_settings(payload)
@@ -393,6 +398,8 @@ class StateMachine(Store):
             sweep(self, len(operations))  # so keys are deleted as fast as they are written, even between clock entries
             for operation in operations if self.may_have_overdue else ():
                 self.reap(operation[1])
+            if self.jobs.orphans:
+                settle_orders(self)
 
     def _refuse(self, result: Result, _: bytes, operations: list[Fields]) -> list[Result]:
         return [result] * len(operations)

@@ -74,6 +74,8 @@ EFFECTS: Final[dict[int, Callable[[Store, Any], Result]]] = {
     Code.TAKE_JOB: queues.take_job,
     Code.PUT_JOB_WITH_OPTIONS: queues.put_job_with_options,
     Code.TAKE_ANY_JOB: queues.take_any_job,
+    Code.PUT_ORDERED_JOB: queues.put_ordered_job,
+    Code.PAUSE_QUEUE: queues.pause_queue,
     Code.ACK_JOB: queues.ack_job,
     Code.RETURN_JOB: queues.return_job,
     Code.INCREMENT_EXISTING: effects.increment_existing,
@@ -129,6 +131,8 @@ def execute_operations(store: Store, operations: list[Fields]) -> list[Result]:
             results.append(MALFORMED)
         except RpcError as failed:
             results.append(_failure(failed))
+        if store.jobs.orphans:
+            queues.settle_orders(store)
     return results
 
 

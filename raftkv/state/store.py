@@ -17,7 +17,7 @@ from raftkv.protocol import errors
 from raftkv.protocol.lock_keys import SCHEDULE_RECORD, name_of
 from raftkv.protocol.operations import DONE, MAX_TTL_S, Code, Fields, Operation, Result, Status
 from raftkv.protocol.queue_keys import IN_QUEUES, PRIORITY, TAKEN
-from raftkv.protocol.versions import DEADLINES_VERSION
+from raftkv.protocol.versions import DEADLINES_VERSION, ORDER_VERSION
 from raftkv.state.activity import Activity
 from raftkv.state.auth.auth import NO_AUTH
 from raftkv.state.coordination.job_index import JobIndex
@@ -265,6 +265,8 @@ class Store:
         self.revision = revision
         self.forget_all_keys()
         self.jobs = JobIndex(self.find, self.pause, self.process_of)
+        if self.cluster_version >= ORDER_VERSION:
+            self.jobs.enable_control_keys()
         self.tickets = TicketIndex()
         self.schedules = ScheduleIndex()
         self.delays = DeadlineIndex()

@@ -396,7 +396,7 @@ class QueuesRequest(_message.Message):
 class QueuesResponse(_message.Message):
     __slots__ = ("queues",)
     class Queue(_message.Message):
-        __slots__ = ("name", "waiting", "running", "delayed", "failed", "oldest_age_ms", "health")
+        __slots__ = ("name", "waiting", "running", "delayed", "failed", "oldest_age_ms", "health", "is_paused")
         NAME_FIELD_NUMBER: _ClassVar[int]
         WAITING_FIELD_NUMBER: _ClassVar[int]
         RUNNING_FIELD_NUMBER: _ClassVar[int]
@@ -404,6 +404,7 @@ class QueuesResponse(_message.Message):
         FAILED_FIELD_NUMBER: _ClassVar[int]
         OLDEST_AGE_MS_FIELD_NUMBER: _ClassVar[int]
         HEALTH_FIELD_NUMBER: _ClassVar[int]
+        IS_PAUSED_FIELD_NUMBER: _ClassVar[int]
         name: bytes
         waiting: int
         running: int
@@ -411,10 +412,54 @@ class QueuesResponse(_message.Message):
         failed: int
         oldest_age_ms: int
         health: QueueHealth
-        def __init__(self, name: _Optional[bytes] = ..., waiting: _Optional[int] = ..., running: _Optional[int] = ..., delayed: _Optional[int] = ..., failed: _Optional[int] = ..., oldest_age_ms: _Optional[int] = ..., health: _Optional[_Union[QueueHealth, _Mapping]] = ...) -> None: ...
+        is_paused: bool
+        def __init__(self, name: _Optional[bytes] = ..., waiting: _Optional[int] = ..., running: _Optional[int] = ..., delayed: _Optional[int] = ..., failed: _Optional[int] = ..., oldest_age_ms: _Optional[int] = ..., health: _Optional[_Union[QueueHealth, _Mapping]] = ..., is_paused: bool = ...) -> None: ...
     QUEUES_FIELD_NUMBER: _ClassVar[int]
     queues: _containers.RepeatedCompositeFieldContainer[QueuesResponse.Queue]
     def __init__(self, queues: _Optional[_Iterable[_Union[QueuesResponse.Queue, _Mapping]]] = ...) -> None: ...
+
+class JobsRequest(_message.Message):
+    __slots__ = ("name", "id", "limit")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    name: bytes
+    id: bytes
+    limit: int
+    def __init__(self, name: _Optional[bytes] = ..., id: _Optional[bytes] = ..., limit: _Optional[int] = ...) -> None: ...
+
+class JobsResponse(_message.Message):
+    __slots__ = ("jobs",)
+    class State(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = ()
+        WAITING: _ClassVar[JobsResponse.State]
+        DELAYED: _ClassVar[JobsResponse.State]
+        RUNNING: _ClassVar[JobsResponse.State]
+        FAILED: _ClassVar[JobsResponse.State]
+    WAITING: JobsResponse.State
+    DELAYED: JobsResponse.State
+    RUNNING: JobsResponse.State
+    FAILED: JobsResponse.State
+    class Job(_message.Message):
+        __slots__ = ("id", "state", "attempts", "due_ms", "process", "ordering_key", "is_blocked")
+        ID_FIELD_NUMBER: _ClassVar[int]
+        STATE_FIELD_NUMBER: _ClassVar[int]
+        ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
+        DUE_MS_FIELD_NUMBER: _ClassVar[int]
+        PROCESS_FIELD_NUMBER: _ClassVar[int]
+        ORDERING_KEY_FIELD_NUMBER: _ClassVar[int]
+        IS_BLOCKED_FIELD_NUMBER: _ClassVar[int]
+        id: bytes
+        state: JobsResponse.State
+        attempts: int
+        due_ms: int
+        process: bytes
+        ordering_key: bytes
+        is_blocked: bool
+        def __init__(self, id: _Optional[bytes] = ..., state: _Optional[_Union[JobsResponse.State, str]] = ..., attempts: _Optional[int] = ..., due_ms: _Optional[int] = ..., process: _Optional[bytes] = ..., ordering_key: _Optional[bytes] = ..., is_blocked: bool = ...) -> None: ...
+    JOBS_FIELD_NUMBER: _ClassVar[int]
+    jobs: _containers.RepeatedCompositeFieldContainer[JobsResponse.Job]
+    def __init__(self, jobs: _Optional[_Iterable[_Union[JobsResponse.Job, _Mapping]]] = ...) -> None: ...
 
 class QueueHealth(_message.Message):
     __slots__ = ("holds", "overdue_ms", "unserved_ms", "retried", "most_attempts", "most_attempted", "retried_by", "expired", "reserved", "most_attempted_task")

@@ -61,19 +61,12 @@ def test_every_request_names_its_sender_and_recipient(bench: Bench) -> None:
         assert (later.sender, later.recipient, later.cluster_id, later.incarnation) == (1, 2, b"c" * 16, b"i" * 16)
 
 
-@pytest.fixture
-def peers_of_version_9(monkeypatch):
-    """As if such peers were accepted, since only a version between the oldest and this one can lack operations."""
-    monkeypatch.setattr("raftkv.peers.sender.OLDEST_PEER_VERSION", 9)
-
-
-@pytest.mark.usefixtures("peers_of_version_9")
 def test_peer_that_lacks_operations_of_the_log_gets_no_entries(bench: Bench) -> None:
-    bench.needed_version = 10
+    bench.needed_version = 11
     with peer_at(bench.address) as peer:
         bench.sender.send(BULK)
         wait_until(lambda: bench.replies, "the first response")
-        bench.sender.state_version = 9
+        bench.sender.state_version = 10
         bench.sender.send(BULK)
         bench.sender.send(HEARTBEAT)
         wait_until(lambda: len(bench.replies) == 2, "the response to the heartbeat")
@@ -81,13 +74,12 @@ def test_peer_that_lacks_operations_of_the_log_gets_no_entries(bench: Bench) -> 
     assert "lacks operations" in bench.notes[0]
 
 
-@pytest.mark.usefixtures("peers_of_version_9")
 def test_version_from_an_earlier_term_is_checked_again_before_the_peer_is_called_outdated(bench: Bench) -> None:
-    bench.needed_version = 10
+    bench.needed_version = 11
     with peer_at(bench.address) as peer:
         bench.sender.send(BULK)
         wait_until(lambda: bench.replies, "the first response")
-        bench.sender.state_version = 9
+        bench.sender.state_version = 10
         for count, requests in enumerate([(BULK, HEARTBEAT), (BULK,)], 2):
             for request in requests:
                 bench.sender.send(replace(request, term=3))

@@ -3,12 +3,13 @@
 import os
 import shutil
 import sys
+from functools import partial
 from pathlib import Path
 
 import grpc
 import pytest
 
-from raftkv import Client, Error
+from raftkv import Client, Error, NotApplied, Put
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.etcd_calls import Calls, Watching
 from tests.support.long_tests import slow_test, slow_variants
@@ -73,6 +74,19 @@ def test_library_works_with_a_leader_of_the_other_version(cluster, client, relea
 @pytest.mark.parametrize("older", ["1.9.0", "1.2.0", "1.1.0", "0.1.0"])
 def test_library_of_an_older_release_works(cluster, client, leader, older, tmp_path):
     use_library(program_of(RELEASES[older], tmp_path).parent, cluster, f"library-{older}")
+
+
+@pytest.mark.parametrize("leader", [OLD, NEW])
+def test_order_and_pause_are_refused_until_all_members_have_them(client):
+    queue = client.queue("ordered")
+    in_transaction = partial(client.transaction, then=[Put("ordered/key", ""), queue.putting(1, ordering_key="anna")])
+    for call in queue.pause, partial(queue.put, 1, ordering_key="anna"), in_transaction:
+        with pytest.raises(NotApplied, match="earlier release"):
+            call()
+    assert not client.keys("ordered/")
+    queue.put(1)
+    assert client.transaction(then=queue.take().acking())
+    assert not client.keys("ordered/")
 
 
 @LEADERS

@@ -71,8 +71,8 @@ def test_secured_cluster_is_upgraded_under_load_and_keeps_its_rights(tmp_path):
                     with pytest.raises(NotApplied, match="permission denied"):
                         client.set("private", "overwritten")
 
-            def roll_out(source):
-                for node in cluster.leader_first():
+            def roll_out(source, nodes):
+                for node in nodes:
                     node.stop()
                     assert node.exit_status == 0
                     node.source = source
@@ -83,12 +83,14 @@ def test_secured_cluster_is_upgraded_under_load_and_keeps_its_rights(tmp_path):
                     check_service()
 
             check_service()
-            roll_out(ROOT)
+            all_but_one = [*cluster.leader_first()][:2]
+            roll_out(ROOT, all_but_one)
+            roll_out(released, all_but_one)  # the way back is open until the last member is upgraded
+            assert {node.status(60).version for node in cluster.nodes} == {version}
+            roll_out(ROOT, cluster.leader_first())
             wait_until(lambda: cluster.leader().status(60).state_version == STATE_VERSION, "the version has risen", 60)
             check_service()
             assert {node.status(60).version for node in cluster.nodes} == {__version__}
-            roll_out(released)
-            assert {node.status(60).version for node in cluster.nodes} == {version}
             workers.stop_and_check()
 
         assert (root.get("private"), 3000 < root.ttl("private") < 3600) == (b"kept", True)

@@ -208,7 +208,7 @@ def _describe_schedule(schedule: wire.Schedule) -> dict[str, Any]:
 
 
 def _describe_queue(queue: wire.QueuesResponse.Queue) -> dict[str, Any]:
-    counts = {state: getattr(queue, state) for state in ("waiting", "running", "delayed", "failed")}
+    counts = {state: getattr(queue, state) for state in ("waiting", "running", "delayed", "failed", "is_paused")}
     holds = [{"process": b64encode(hold.process).decode(), "held": hold.held_ms / 1000} for hold in queue.health.holds]
     return {"name": b64encode(queue.name).decode(), **counts, "oldest_age": queue.oldest_age_ms / 1000, "holds": holds}
 

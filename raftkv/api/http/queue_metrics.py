@@ -42,7 +42,8 @@ def read_queues(server: Server) -> Iterator[QueueReading]:
     def list_names(machine: StateMachine) -> list[bytes]:
         jobs = machine.jobs
         time_ms = server.host.status().log_time_ms
-        return jobs.queues.names() + [name for name in jobs.recent.emptied_lately(time_ms) if name not in jobs.queues]
+        empty = dict.fromkeys([*jobs.recent.emptied_lately(time_ms), *sorted(jobs.paused)])
+        return jobs.queues.names() + [name for name in empty if name not in jobs.queues]
 
     if not server.host.status().serving or (names := server.read_locally(list_names)) is None:
         return
@@ -56,6 +57,8 @@ def _read_queue(machine: StateMachine, name: bytes, time_ms: int) -> QueueReadin
     if index is not None and (index.delayed or index.failed or index.jobs >= BACKLOG_JOBS):
         index.times.will_last = True
     since_ms = machine.jobs.recent.long_lived_since(name, index.times if index else None, time_ms)
+    if since_ms is None and name in machine.jobs.paused:
+        since_ms = time_ms
     return QueueReading(count_jobs(machine, name, time_ms, holds=1), since_ms)
 
 
@@ -67,10 +70,12 @@ class _Figures:
     overdue_ms: int = 0
     held_ms: int = 0
     attempts: int = 0
+    paused: int = 0
 
     def add(self, queue: wire.QueuesResponse.Queue) -> None:
         for state in _STATES:
             self.jobs[state] += getattr(queue, state)
+        self.paused += queue.is_paused
         health = queue.health
         self.overdue_ms = max(self.overdue_ms, health.overdue_ms)
         self.held_ms = max(self.held_ms, health.holds[0].held_ms if health.holds else 0)
@@ -110,6 +115,7 @@ def of_queues(readings: Iterable[QueueReading], named: int) -> list[Metric]:
         metric("raftkv_queue_oldest_age_seconds", by_queue(lambda each: each.overdue_ms / 1000)),
         metric("raftkv_queue_longest_hold_seconds", by_queue(lambda each: each.held_ms / 1000)),
         metric("raftkv_queue_most_attempts", by_queue(lambda each: each.attempts)),
+        metric("raftkv_queue_paused", by_queue(lambda each: each.paused)),
     ]
 
 

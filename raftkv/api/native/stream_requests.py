@@ -82,6 +82,7 @@ CALLS: Final[Mapping[str, tuple[type[Message], Callable[[Server], Method]]]] = {
     "LeaseKeepAlive": (rpc.LeaseKeepAliveRequest, lambda server: server.leases.keep_alive),
     "LeaseTimeToLive": (rpc.LeaseTimeToLiveRequest, lambda server: server.leases.time_to_live),
     "LeaseLeases": (rpc.LeaseLeasesRequest, lambda server: server.leases.leases),
+    "Jobs": (wire.JobsRequest, lambda server: server.queues.describe_jobs),
     "Queues": (wire.QueuesRequest, lambda server: server.queues.count),
     "Locks": (wire.LocksRequest, lambda server: server.holders.of_locks),
     "Schedules": (wire.SchedulesRequest, lambda server: server.schedules.read),

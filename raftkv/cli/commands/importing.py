@@ -1,8 +1,9 @@
 """Writes the keys of an export to a cluster whose programs may be running.
 
-A worker may take a job as soon as it exists. So the ordinary keys come first, since the job may need them. Then each
-job is put with its delay and its priority in one operation, in the order in which workers would have taken the jobs.
-The records of schedules and of failed jobs come last, because they are valid only if written after what they describe.
+A worker may take a job as soon as it exists. So the pauses and the ordinary keys come first, since the job may need
+them. Then each job is put with its delay, its priority and its ordering key in one operation, in the order in which
+workers would have taken the jobs. The records of schedules, and the records and orders of failed jobs, come last,
+because they are valid only if written after what they describe.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ import time
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from raftkv.cli.commands.export_lines import ExportedKey
 from raftkv.cli.commands.keys import read_pages
@@ -21,6 +22,7 @@ from raftkv.cli.responses import shown_keys
 from raftkv.cli.words import shown, to_text
 from raftkv.client.arguments import as_bytes, checked_ttl, range_of_prefix
 from raftkv.client.client import Client
+from raftkv.client.coordination.queues.queue import job_put
 from raftkv.client.errors import Error, NotApplied, OutcomeUnknown
 from raftkv.client.internal import call_leader, run_on_store
 from raftkv.client.keys.transactions import Absent, Delete, Put
@@ -30,7 +32,21 @@ from raftkv.protocol.celery_jobs import chord_counter_of
 from raftkv.protocol.checks import MAX_OPERATIONS, MAX_REQUEST_BYTES
 from raftkv.protocol.lock_keys import SCHEDULE_RECORD
 from raftkv.protocol.operations import MAX_TTL_S, encode_arguments
-from raftkv.protocol.queue_keys import FAILED, FAILURE_RECORDS, JOBS, MAX_PRIORITY, PRIORITY, TAKEN, split_key
+from raftkv.protocol.queue_keys import (
+    FAILED,
+    FAILED_ORDER,
+    FAILURE_RECORDS,
+    JOBS,
+    MAX_PRIORITY,
+    ORDER,
+    PAUSE,
+    PAUSED,
+    PRIORITY,
+    TAKEN,
+    Order,
+    decode_order,
+    split_key,
+)
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 BATCH_BYTES: Final = 512 << 10
@@ -42,6 +58,7 @@ class _Job(NamedTuple):
     delay: ExportedKey | None
     """The job's key in `.taken`. The hold of a worker becomes a delay, which ends when that hold would have."""
     priority: int
+    order: Order | None
 
     @property
     def key(self) -> bytes:
@@ -51,11 +68,16 @@ class _Job(NamedTuple):
     def value(self) -> bytes:
         return self.line.value
 
+    @property
+    def sequence(self) -> tuple[bytes, bytes] | None:
+        """The queue's name and the ordering key, if the job has one."""
+        return None if self.order is None else (split_key(self.key)[0], self.order.key)
+
 
 class _JobPut(NamedTuple):
     """A job as it is written, both as one operation and as the keys that the operation creates."""
 
-    operation: ops.PutJobWithOptions
+    operation: tuple[Any, ...]
     puts: list[Put]
     """The job's own key comes first."""
 
@@ -78,16 +100,25 @@ class Import:
     def run(self, keys: dict[bytes, ExportedKey]) -> str:
         """Write the keys, and return a summary. This changes `keys`. Raises Error, which says how far it got."""
         jobs = _extract_jobs(keys)
+        pauses = [keys.pop(key) for key in [*keys] if key == split_key(key)[0] + PAUSE and keys[key].value == PAUSED]
+        failed_orders = [keys.pop(key) for key in [*keys] if _is_under(FAILED_ORDER, key)]
+        for key in [key for key in keys if _is_under(ORDER, key) and decode_order(keys[key].value)]:
+            del keys[key]  # the export has left out its job, which had expired
+            self._expired += 1
         records = [keys.pop(key) for key in [*keys] if key.endswith(SCHEDULE_RECORD) or _failed_job_of(key)]
         failed = {key: keys.pop(key) for key in [*keys] if split_key(key)[1] == FAILED}
         parts = Counter(filter(None, map(chord_counter_of, keys)))
         counters = [(keys.pop(key), count) for key, count in parts.items() if key in keys]
+        for pause in pauses:
+            self._write_pause(pause)
         self._write_keys(keys.values())
         for counter, count in counters:
             self._write_chord_counter(counter, count)
         self._write_keys(sorted(failed.values(), key=lambda job: job.created), keeps_order=True)
         for batch in _batches(jobs):
-            self._write_jobs(batch)
+            for independent in _without_successors(batch):
+                self._write_jobs(independent)
+        self._write_keys(failed_orders)
         self._write_keys(self._with_new_revisions(records, failed))
         summary = f"OK: {shown_keys(self._written)}"
         if self._only_missing:
@@ -137,6 +168,14 @@ class Import:
         if failures:
             raise self._failure(failures)
 
+    def _write_pause(self, pause: ExportedKey) -> None:
+        operation = encode_arguments(ops.PauseQueue(pause.key.removesuffix(PAUSE), 1))
+        try:
+            is_new = run_on_store(self._client, RemoteStore.apply, *operation)
+        except Error as error:
+            raise self._failure([(error, Put(pause.key, pause.value))]) from None
+        self._count(1, is_new or not self._only_missing)
+
     def _write_chord_counter(self, counter: ExportedKey, parts: int) -> None:
         """Write the key until its version is the number of finished parts. Otherwise the chord would never end."""
         if (ttl := _seconds_left(counter)) == 0:
@@ -156,7 +195,7 @@ class Import:
     def _write_jobs(self, batch: list[_Job]) -> None:
         """Put the jobs, each at a revision of its own: the jobs of one revision would be ordered by their ids."""
         jobs = [found for job in batch if (found := _put_of(job))]
-        self._expired += sum(1 + bool(job.delay) + bool(job.priority) for job in batch)
+        self._expired += sum(1 + bool(job.delay) + bool(job.priority) + bool(job.order) for job in batch)
         self._expired -= sum(len(job.puts) for job in jobs)
         failures = []
         outcomes = run_on_store(self._client, _put_jobs, [job.operation for job in jobs])
@@ -248,8 +287,8 @@ def _batches(items: Iterable[_Item]) -> Iterator[list[_Item]]:
 
 
 def _extract_jobs(keys: dict[bytes, ExportedKey]) -> list[_Job]:
-    """Remove the jobs from `keys`, with their delays and priorities, and return them in the order of their delivery.
-    Jobs without the field `created` keep the order of their lines."""
+    """Remove the jobs from `keys`, with their delays, priorities and orders, and return them in the order of their
+    delivery. Jobs without the field `created` keep the order of their lines."""
     jobs = []
     for key in [*keys]:
         name, kind, id = split_key(key)
@@ -263,8 +302,39 @@ def _extract_jobs(keys: dict[bytes, ExportedKey]) -> list[_Job]:
         priority = keys.get(name + PRIORITY + id)
         if number := _PRIORITIES.get(priority.value, 0) if priority else 0:
             del keys[name + PRIORITY + id]
-        jobs.append(_Job(keys.pop(key), delay, number))
-    return sorted(jobs, key=lambda job: (-job.priority, job.line.created))
+        order = keys.get(name + ORDER + id)
+        if decoded := decode_order(order.value) if order else None:
+            del keys[name + ORDER + id]
+        jobs.append(_Job(keys.pop(key), delay, number, decoded))
+    jobs.sort(key=lambda job: (job.line.created, job.order.position if job.order else 0))
+    # A job can't overtake those before it with its ordering key, so it counts with the lowest of their priorities.
+    lowest: dict[tuple[bytes, bytes], int] = {}
+    priorities: dict[bytes, int] = {}
+    for job in jobs:
+        if sequence := job.sequence:
+            priorities[job.key] = lowest[sequence] = min(job.priority, lowest.get(sequence, MAX_PRIORITY))
+    return sorted(jobs, key=lambda job: -priorities.get(job.key, job.priority))
+
+
+def _without_successors(jobs: list[_Job]) -> Iterator[list[_Job]]:
+    """Divide the jobs, so that those of one ordering key are not sent together. If one of them were refused, the next
+    could still be put, and a repeated import would reverse the two."""
+    part: list[_Job] = []
+    sequences: set[tuple[bytes, bytes]] = set()
+    for job in jobs:
+        if (sequence := job.sequence) in sequences:
+            yield part
+            part = []
+            sequences.clear()
+        part.append(job)
+        if sequence:
+            sequences.add(sequence)
+    yield part
+
+
+def _is_under(part: bytes, key: bytes) -> bool:
+    """Whether the key begins with the name of a queue and this part."""
+    return key.startswith(split_key(key)[0] + part)
 
 
 def _put_of(job: _Job) -> _JobPut | None:
@@ -281,13 +351,15 @@ def _put_of(job: _Job) -> _JobPut | None:
         puts.append(Put(name + TAKEN + id, b"", ttl=delay))
     if job.priority:
         puts.append(Put(name + PRIORITY + id, b"%d" % job.priority, ttl=expires))
-    return _JobPut(ops.PutJobWithOptions(name, job.value, delay, job.priority, expires or 0, id), puts)
+    if ordering_key := job.order.key if job.order else b"":
+        puts.append(Put(name + ORDER + id, Order(ordering_key).encode()))
+    return _JobPut(job_put(name, id, job.value, delay, job.priority, expires or 0, ordering_key), puts)
 
 
-async def _put_jobs(store: RemoteStore, jobs: list[ops.PutJobWithOptions]) -> list[bool | Error]:
+async def _put_jobs(store: RemoteStore, jobs: list[tuple[Any, ...]]) -> list[bool | Error]:
     """Send the operations at once and in order. Returns for each whether it has added its job, or else its error."""
 
-    async def put(job: ops.PutJobWithOptions) -> bool | Error:
+    async def put(job: tuple[Any, ...]) -> bool | Error:
         try:
             return bool(await store.apply(*encode_arguments(job)))
         except Error as error:

@@ -1,4 +1,4 @@
-"""The commands QUEUES, ENQUEUE, CANCEL, FAILED, RETRY and DISCARD, for work queues."""
+"""The commands QUEUES, JOBS, ENQUEUE, PAUSE, RESUME, CANCEL, FAILED, RETRY and DISCARD, for work queues."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ from raftkv.cli.words import UsageError, printable, shown
 from raftkv.client.client import Client
 from raftkv.client.coordination.queues.cancellation import discard_failed, discard_jobs, in_groups
 from raftkv.client.coordination.queues.failure_records import JobFailure, decode_record, delete_records
+from raftkv.client.coordination.queues.job_status import JobStatus, list_jobs
 from raftkv.client.coordination.queues.retrying import FailedJob, in_ordered_groups, retry_group
 from raftkv.client.errors import Error, OutcomeUnknown
 from raftkv.client.internal import async_twin, partly_done, run_on_store
@@ -27,10 +28,11 @@ from raftkv.protocol.celery_jobs import original_id
 from raftkv.protocol.client_identity import show_process
 from raftkv.protocol.lock_keys import bounds
 from raftkv.protocol.progress import counting
-from raftkv.protocol.queue_keys import FAILED, FAILURE_RECORDS, is_failed_job
+from raftkv.protocol.queue_keys import FAILED, FAILURE_RECORDS, MAX_LISTED_JOBS, is_failed_job
 from raftkv.wire.raft_pb2 import Hold, QueuesResponse
 
 FAILED_SHOWN: Final = 100
+JOBS_SHOWN: Final = 100
 HOLDS_SHOWN: Final = 100
 _SIMILAR_SHOWN: Final = 5
 _RETRIED_AT_ONCE: Final = 200
@@ -65,9 +67,8 @@ def _row(queue: QueuesResponse.Queue) -> QueueRow:
     holds = [*map(_held_job, health.holds)]
     stats = queue.waiting, queue.running, queue.delayed, queue.failed, queue.oldest_age_ms / 1000
     attempts = health.retried, health.most_attempts, health.most_attempted
-    return QueueRow(
-        queue.name, *stats, holds[0].held if holds else 0.0, health.expired, *attempts, holds, health.reserved
-    )
+    longest = holds[0].held if holds else 0.0
+    return QueueRow(queue.name, *stats, longest, health.expired, *attempts, holds, health.reserved, queue.is_paused)
 
 
 def _held_job(hold: Hold) -> HeldJob:
@@ -82,6 +83,30 @@ def _held_job(hold: Hold) -> HeldJob:
         task=hold.task.name,
         task_id=hold.task.id,
     )
+
+
+def first_jobs(client: Client, name: bytes, limit: int = JOBS_SHOWN) -> list[JobStatus]:
+    client.queue(name)  # checks the name
+    if limit > MAX_LISTED_JOBS:
+        raise UsageError(f"JOBS lists at most {MAX_LISTED_JOBS} jobs")
+    jobs = run_on_store(client, list_jobs, name, limit)
+    if not jobs:
+        with suppress(Error):  # a hint must not make the command fail
+            _suggest_queues(client, name)
+    return jobs
+
+
+def pause(client: Client, name: bytes) -> bool:
+    """Run PAUSE. If the queue is empty, this names similar ones, since a misspelt name would pause nothing."""
+    queue = client.queue(name)
+    with suppress(Error):
+        if not queue.count():
+            _suggest_queues(client, name)
+    return queue.pause()
+
+
+def resume(client: Client, name: bytes) -> bool:
+    return client.queue(name).resume()
 
 
 def priority(text: str) -> int:
@@ -109,17 +134,19 @@ def failed(client: Client, name: bytes, limit: int = FAILED_SHOWN) -> list[Entry
     if not jobs:
         with suppress(Error):  # a hint must not make the command fail
             _suggest_queues(client, name)
-    # Add the reasons only at a terminal, since programs rely on exactly one line for each job.
-    if not (jobs and is_terminal(sys.stdout)):
         return jobs
     explained = FailedJobs(jobs)
     try:
         records = client.get_many([name + FAILURE_RECORDS + job.key for job in jobs])
     except Error as error:
-        explained.reasons = [f"the record of its failure can't be read ({error.code})"] * len(jobs)
+        explained.failures = [None] * len(jobs)
+        reasons = [f"the record of its failure can't be read ({error.code})"] * len(jobs)
     else:
         pairs = zip(records, jobs, strict=True)
-        explained.reasons = [_reason(decode_record(record, job.created_revision)) for record, job in pairs]
+        explained.failures = [decode_record(record, job.created_revision) for record, job in pairs]
+        reasons = [*map(_reason, explained.failures)]
+    # Print the reasons only at a terminal, since programs rely on exactly one line for each job.
+    explained.reasons = reasons if is_terminal(sys.stdout) else []
     return explained
 
 

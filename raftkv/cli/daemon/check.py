@@ -192,7 +192,7 @@ class _KeySample:
             self.put(key, len(key) + len(value) + KEY_OVERHEAD_BYTES)
         elif code == Code.DELETE:
             self._sizes.pop(key, None)
-        elif code in (Code.PUT_JOB, Code.PUT_JOB_WITH_OPTIONS):
+        elif code in (Code.PUT_JOB, Code.PUT_JOB_WITH_OPTIONS, Code.PUT_ORDERED_JOB):
             self._put_jobs += 1
             self._put_job_bytes += len(key) + len(value) + len(expected) + KEY_OVERHEAD_BYTES
         elif code == Code.ACK_JOB:

@@ -10,9 +10,10 @@ from textwrap import fill
 from typing import Final
 
 from raftkv.cli.commands.clients import CLIENTS_SHOWN, PROCESSES_SHOWN
-from raftkv.cli.commands.queues import FAILED_SHOWN, HOLDS_SHOWN
+from raftkv.cli.commands.queues import FAILED_SHOWN, HOLDS_SHOWN, JOBS_SHOWN
 from raftkv.cli.commands.transactions import CONDITIONS, OPERATIONS
 from raftkv.protocol.checks import MAX_OPERATIONS
+from raftkv.protocol.queue_keys import MAX_LISTED_JOBS
 
 Table = Mapping[str, str]
 """An action, an option or another term -> its meaning."""
@@ -232,7 +233,7 @@ DETAILS: Final[Mapping[str, Details]] = {
     ],
     # ---- queues ------------------------------------------------------------------------------------------------------
     "QUEUES": [
-        "The command prints a line for each queue that has jobs, such as "
+        "The command prints a line for each queue that has jobs or is paused, such as "
         "`mail waiting 12 running 4 delayed 0 failed 2 oldest 95 s`. "
         f"With a name, it also lists the {HOLDS_SHOWN} jobs that have been held longest, with the processes that hold "
         "them. A task of Celery or Django is shown with its name and id, but never with its arguments.",
@@ -251,6 +252,16 @@ DETAILS: Final[Mapping[str, Details]] = {
         "after an election, such a task counts as held.",
         "Members keep the durations and holders only in memory. For a job that was waiting while a member restarted, "
         "the waiting time may be counted from when it was put into the queue.",
+    ],
+    "JOBS": [
+        {"--limit N": f"list up to N jobs (default: {JOBS_SHOWN}, at most {MAX_LISTED_JOBS})"},
+        "The running jobs come first, and then the waiting ones in the order in which workers will get them. The "
+        "delayed jobs follow, and last those that wait behind an earlier job of their ordering key. FAILED lists the "
+        "failed jobs.",
+    ],
+    "PAUSE": [
+        "Jobs that workers have already taken may finish. Jobs can still be added, and their delays and expiry go on. "
+        "The pause lasts until RESUME, even if the queue is empty. The command prints 0 if the queue is paused already."
     ],
     "ENQUEUE": [
         "Write the value as the workers expect it. That is JSON, unless their queue has another codec.",
@@ -275,7 +286,8 @@ DETAILS: Final[Mapping[str, Details]] = {
     "FAILED": [
         {"--limit N": f"list up to N jobs (default: {FAILED_SHOWN})"},
         "Each line has a job's id and value. At a terminal, a second line says when and where the job has failed, in "
-        "which attempt, and with which exception. RETRY puts failed jobs back, and DISCARD deletes them.",
+        "which attempt, and with which exception. With --json, the field `failure` has these details. RETRY puts "
+        "failed jobs back, and DISCARD deletes them.",
     ],
     "RETRY": [
         "Each job goes to the end of the queue, and its count of attempts is reset. The command copies the job, so it "

@@ -41,6 +41,9 @@ async def read_again(
             yield rpc.ResponseOp(response_range=await read(op.request_range, after if earlier else before))
         elif op.HasField("request_delete_range") and len(operations) == 1 and not op.request_delete_range.range_end:
             yield rpc.ResponseOp(response_delete_range=rpc.DeleteRangeResponse(deleted=int(outcome.has_changed)))
+        elif len(operations) == 1 and outcome.has_changed and op.request_txn.success and not op.request_txn.failure:
+            nested = [each async for each in read_again(op.request_txn.success, outcome, read_range)]
+            yield rpc.ResponseOp(response_txn=rpc.TxnResponse(succeeded=True, responses=nested))
         else:
             yield rpc.ResponseOp()
 

@@ -6,11 +6,13 @@ client adds keys as fast as the call handles them.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 
-from raftkv.client.errors import NotApplied
+from raftkv.client.errors import Compacted, NotApplied
 from raftkv.client.failures import FailureKind, kind_of
+from raftkv.client.keys.entries import Entry, entries_of
 from raftkv.protocol.key_ranges import prefix_range
 from raftkv.rpc.clock import monotonic
 from raftkv.wire.etcd.kv_pb2 import KeyValue
@@ -22,6 +24,8 @@ if TYPE_CHECKING:
 _PAGE_BYTES: Final = 2 << 20
 """The size at which `read_in_pages` aims. Several clients can read such pages at once from the smallest node."""
 _FIRST_PAGE_KEYS: Final = 16
+_SCANNED_KEYS: Final = 1000
+"""The most keys in a page of `Client.scan`. Large values may follow small ones, and a request cannot limit bytes."""
 _GROWTH: Final = 4
 """The most by which the number of keys grows from one page to the next, and by which it falls after a refusal."""
 
@@ -77,26 +81,59 @@ async def read_in_pages(read: Read, request: RangeRequest, patience_s: float) ->
 
 
 async def _read_at_one_revision(read: Read, request: RangeRequest) -> RangeResponse:
-    whole = RangeResponse()
-    rest = RangeRequest()
-    rest.CopyFrom(request)
-    count = _FIRST_PAGE_KEYS
-    while True:
-        rest.limit = min(count, request.limit - len(whole.kvs)) if request.limit else count
-        try:
-            page = await read(rest)
-        except NotApplied as error:
-            if count == 1 or not exceeds_memory(error):
-                raise
-            count = max(count // _GROWTH, 1)
-            continue
+    pages = Pages(read, request)
+    first = await pages.next_page()
+    whole = RangeResponse(header=first.header, kvs=first.kvs)
+    while pages.has_more:
+        whole.kvs.extend((await pages.next_page()).kvs)
+    return whole
+
+
+class Pages:
+    """Reads the current keys of a range in ascending order, all at the revision of the first page."""
+
+    def __init__(self, read: Read, request: RangeRequest) -> None:
+        self._read = read
+        self._rest = RangeRequest()
+        self._rest.CopyFrom(request)
+        self._left = request.limit or sys.maxsize
+        self._count = _FIRST_PAGE_KEYS
+        self._cluster_id = 0
+        self.has_more = True
+
+    async def next_page(self, max_keys: int = sys.maxsize) -> RangeResponse:
+        """Raises NotApplied, with the code OUT_OF_RANGE if the revision is compacted or the cluster was replaced."""
+        rest = self._rest
+        page = await self._read_what_fits(min(self._count, self._left, max_keys))
         if not rest.revision:
-            whole.header.CopyFrom(page.header)
             rest.revision = page.header.revision
-        if page.header.cluster_id != whole.header.cluster_id:
+            self._cluster_id = page.header.cluster_id
+        if page.header.cluster_id != self._cluster_id:
             raise NotApplied("the cluster was replaced while its keys were read; try again", "OUT_OF_RANGE")
-        whole.kvs.extend(page.kvs)
-        if not page.more or len(whole.kvs) == request.limit:
-            return whole
-        rest.key = page.kvs[-1].key + b"\0"
-        count = max(min(count * _GROWTH, count * _PAGE_BYTES // page.ByteSize()), 1)
+        self._left -= len(page.kvs)
+        self.has_more = page.more and self._left > 0
+        if self.has_more:
+            rest.key = page.kvs[-1].key + b"\0"
+            self._count = max(min(rest.limit * _GROWTH, rest.limit * _PAGE_BYTES // page.ByteSize()), 1)
+        return page
+
+    async def _read_what_fits(self, count: int) -> RangeResponse:
+        while True:
+            self._rest.limit = count
+            try:
+                return await self._read(self._rest)
+            except NotApplied as error:
+                if count == 1 or not exceeds_memory(error):
+                    raise
+                count = max(count // _GROWTH, 1)
+
+    async def next_entries(self) -> list[Entry]:
+        """Return the next page for `Client.scan`, or an empty list at the end."""
+        try:
+            return entries_of(await self.next_page(_SCANNED_KEYS)) if self.has_more else []
+        except NotApplied as error:
+            if error.code != "OUT_OF_RANGE":
+                raise
+            revision = self._rest.revision
+            text = f"the cluster no longer has revision {revision}, at which the scan began: begin another scan"
+            raise Compacted(revision + 1, text) from None

@@ -9,15 +9,15 @@ client.transaction(
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
 from itertools import chain
 from typing import Any, Protocol
 
 from raftkv.client.arguments import NO_END, Seconds, as_bytes, prefix_to_delete, range_of_prefix
 from raftkv.client.errors import NOT_DONE, NotHeld, WrongType, WrongValue
 from raftkv.client.keys.entries import Entry, entry_of
-from raftkv.protocol.queue_keys import JOBS, PRIORITY, TAKEN
+from raftkv.protocol.queue_keys import JOBS, ORDER, PRIORITY, TAKEN, Order
 from raftkv.wire.etcd.rpc_pb2 import (
     Compare,
     DeleteRangeRequest,
@@ -121,6 +121,7 @@ class PutJob:
     delay: int | None
     priority: int = 0
     expires: int | None = None
+    order: Order | None = None
 
     def puts(self) -> list[Put]:
         id = as_bytes("id", self.id)
@@ -129,12 +130,26 @@ class PutJob:
             puts.append(Put(self.name + TAKEN + id, b"", ttl=self.delay))
         if self.priority:
             puts.append(Put(self.name + PRIORITY + id, b"%d" % self.priority, ttl=self.expires))
+        if self.order is not None:
+            puts.append(Put(self.name + ORDER + id, self.order.encode()))
         return puts
 
     def operation(self) -> RequestOp:
         puts = self.puts()
         request = TxnRequest(compare=[Absent(puts[0].key).compare()], success=[put.operation() for put in puts])
         return RequestOp(request_txn=request)
+
+
+@dataclass(frozen=True)
+class Guarded:
+    """Carry out the operations if all comparisons hold."""
+
+    comparisons: Sequence[Compare]
+    operations: Sequence[Operation]
+
+    def operation(self) -> RequestOp:
+        operations = [each.operation() for each in self.operations]
+        return RequestOp(request_txn=TxnRequest(compare=self.comparisons, success=operations))
 
 
 @dataclass(frozen=True)
@@ -198,7 +213,7 @@ def transaction_request(
     otherwise: Operation | Iterable[Operation],
 ) -> tuple[TxnRequest, list[tuple[PutRequest, Seconds]]]:
     """Return the request, and those of its puts that still need a lease, each with its time to live."""
-    success, failure = _each("then", then, "operation"), _each("otherwise", otherwise, "operation")
+    success, failure = as_operations("then", then), as_operations("otherwise", otherwise)
     request = TxnRequest(
         compare=[each for part in _each("when", when, "compare") for each in _comparisons(part)],
         success=[part.operation() for part in success],
@@ -207,6 +222,15 @@ def transaction_request(
     parts = zip([*request.success, *request.failure], success + failure, strict=True)
     puts = (pair for op, part in parts for pair in zip(puts_in([op]), _puts_of(part), strict=False))
     return request, [(encoded, put.ttl) for encoded, put in puts if put.ttl is not None]
+
+
+def as_operations(name: str, parts: Operation | Iterable[Operation]) -> list[Operation]:
+    """Check the operations of a branch, and return them as a list. Jobs with an ordering key learn their positions."""
+    operations = _each(name, parts, "operation")
+    for position, part in enumerate(operations):
+        if isinstance(part, PutJob) and part.order is not None:
+            operations[position] = replace(part, order=Order(part.order.key, position))
+    return operations
 
 
 def _comparisons(part: Any) -> list[Compare]:
@@ -222,6 +246,8 @@ def with_holds(when: Condition | Iterable[Condition]) -> tuple[list[Condition], 
 
 
 def _puts_of(part: Operation) -> list[Put]:
+    if isinstance(part, Guarded):
+        return [put for each in part.operations for put in _puts_of(each)]
     return [part] if isinstance(part, Put) else part.puts() if isinstance(part, PutJob) else []
 
 

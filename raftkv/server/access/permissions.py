@@ -16,7 +16,7 @@ from raftkv.protocol.key_ranges import describe_keys, prefix_range
 from raftkv.protocol.lock_keys import bounds, key_of
 from raftkv.protocol.operations import OPERATIONS, Code, Malformed, Needs, Operation, arguments_of
 from raftkv.protocol.requests import decode_request, lease_of_put
-from raftkv.protocol.signatures import Lock, LockShared, TakeAnyJob
+from raftkv.protocol.signatures import Lock, LockShared, TakeAnyJob, TakeJob
 from raftkv.state.auth.lease_rights import allows_all
 from raftkv.state.auth.rights import Rights
 from raftkv.wire import raft_pb2 as wire
@@ -187,6 +187,8 @@ def permissions_of(request: Message) -> Iterator[Permission]:
         case wire.WaitRequest() | wire.QueuesRequest():
             if request.name:
                 yield from _of_name(request)
+        case wire.JobsRequest():
+            yield from (ReadKeys(*keys) for keys in TakeJob(request.name, lease=0).ranges())
         case wire.GetManyRequest():
             yield from map(ReadKeys, request.keys)
         case wire.BeforeDeletionRequest():

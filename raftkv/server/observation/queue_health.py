@@ -39,11 +39,13 @@ def health_of(machine: StateMachine, name: bytes, time_ms: int, holds: int) -> w
         _add_longest_holds(health, machine, name, due, time_ms, min(holds, MAX_HOLDS))
     # Jobs that wait for their ETA do not show that the queue is served: a worker keeps such jobs even after the worker
     # has stopped consuming the queue.
-    if queue.free and in_countdown == len(times.running):
+    is_paused = name in machine.jobs.paused
+    if queue.free and not is_paused and in_countdown == len(times.running):
         health.unserved_ms = _unserved_ms(machine, name, time_ms)
-    revision = machine.jobs.oldest_never_held(name)
-    since_put = age_ms(machine.revision_times, revision, time_ms) if revision else 0
-    health.overdue_ms = max(since_put, time_ms - next(iter(times.freed.values()), time_ms))
+    if not is_paused:
+        revision = machine.jobs.oldest_never_held(name)
+        since_put = age_ms(machine.revision_times, revision, time_ms) if revision else 0
+        health.overdue_ms = max(since_put, time_ms - next(iter(times.freed.values()), time_ms))
     if times.retried:
         id = max(islice(reversed(times.retried), _MAX_EXAMINED), key=times.retried.__getitem__)
         health.retried = len(times.retried)

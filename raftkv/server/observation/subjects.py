@@ -82,6 +82,7 @@ ADMINISTRATIVE: Final = frozenset(
 READS: Final = frozenset(
     [
         *("get", "keys", "range", "range_stream", "watch", "wait", "queues", "locks", "usage", "old_keys", "leader"),
+        "jobs",
         *("before_deletion", "lease_time_to_live", "lease_leases", "member_list", "status", "hash", "hash_kv"),
         *("authenticate", "auth_status", "user_get", "user_list", "role_get", "role_list", "alarm_list"),
         *("observe", "backup", "snapshot", "get_many", "schedules"),

@@ -3,6 +3,9 @@
 An operation that takes a lock returns DONE if the client holds it, and NOT_DONE otherwise, with the revision at which
 its ticket was created. Without `waits` it leaves no ticket unless the client holds the lock, and returns the revision
 0. A client that has a ticket may send the operation again, and keeps its position.
+
+A plain lock and a shared lock of the same name would not exclude each other. So while one of them has tickets, the
+other gets none.
 """
 
 from __future__ import annotations
@@ -11,9 +14,10 @@ from collections.abc import Iterator
 
 from raftkv.protocol import errors
 from raftkv.protocol import signatures as ops
-from raftkv.protocol.lock_keys import HOLDERS, QUEUE, SCHEDULE_MARK, Claim, decode_claim, key_of
+from raftkv.protocol.lock_keys import HOLDERS, PERMIT, QUEUE, READER, SCHEDULE_MARK, WRITER, Claim, decode_claim, key_of
 from raftkv.protocol.operations import DONE, FOR_LOCKS, Result, Status
 from raftkv.protocol.revisions import to_etcd
+from raftkv.protocol.versions import LOCK_KINDS_VERSION
 from raftkv.state.coordination.holders import check_lease, if_held, use_lease
 from raftkv.state.record import LEASE_BYTES, create_revision_of, lease_of, ttl_of, value_of
 from raftkv.state.store import MALFORMED, NOT_DONE, Store
@@ -28,6 +32,8 @@ def lock(store: Store, op: ops.Lock) -> Result:
     check_lease(store, op.lease, op.ttl)
     key = key_of(op.name, op.lease)
     if _ticket(store, key, op.lease) is None:
+        if store.cluster_version >= LOCK_KINDS_VERSION and _is_shared(store, op.name):
+            raise errors.NAME_OF_SHARED_LOCK.new()
         if not op.waits and store.tickets.of(op.name):
             return NOT_DONE
         _require_reserve(store, key, op.value)
@@ -66,6 +72,8 @@ def lock_shared(store: Store, op: ops.LockShared) -> Result:
     if _ticket(store, holding, op.lease) is not None:
         return _position(store, holding, True)
     if _ticket(store, waiting, op.lease) is None:
+        if store.cluster_version >= LOCK_KINDS_VERSION and store.tickets.of(op.name):
+            raise errors.NAME_OF_PLAIN_LOCK.new()
         # A waiting client of 1.0.0 may be moving from the queue to the holders right now, so all waiters count as
         # holders.
         is_free = _has_capacity(store, claim, op.name + HOLDERS, op.name + QUEUE)
@@ -127,6 +135,15 @@ def _has_capacity(store: Store, claim: Claim, holders: bytes, queue: bytes = b""
                 yield store.get(key) or b""
 
     return claim.has_capacity(len(holding) + len(waiting), values())
+
+
+def _is_shared(store: Store, name: bytes) -> bool:
+    """Whether a client holds a shared lock of this name, or waits for it. The values tell such tickets from those of a
+    plain lock or an election named `<name>/queue`."""
+    if (holding := store.tickets.of(name + HOLDERS)) and store.get(holding[0][1]) in (READER, WRITER, PERMIT):
+        return True
+    waiting = store.tickets.of(name + QUEUE)
+    return bool(waiting) and decode_claim(store.get(waiting[0][1]) or b"") is not None
 
 
 def _ticket(store: Store, key: bytes, lease: int) -> bytes | None:

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from raftkv.protocol.queue_keys import MAX_GROUP
+from raftkv.state.coordination.job_order import JobOrder
 from raftkv.state.coordination.job_times import JobTimes
 
 MAX_OPEN: Final = 2 * MAX_GROUP
@@ -42,10 +43,17 @@ class QueueIndex:
     """An upper bound on the size of the large jobs. It depends on when the index was built, so only the server's
     estimates use it."""
     times: JobTimes = field(default_factory=JobTimes, compare=False)
+    order: JobOrder | None = field(default=None, compare=False)
+    """None while no job has an ordering key."""
+
+    @property
+    def waiting(self) -> int:
+        return self.jobs - len(self.held)
 
     @property
     def free(self) -> int:
-        return self.jobs - len(self.held)
+        """The number of waiting jobs that no earlier job of their ordering key holds up."""
+        return self.jobs - len(self.held) - (0 if self.order is None else self.order.blocked)
 
 
 class QueueTable:
@@ -99,7 +107,7 @@ class QueueTable:
 
 def _pack(queue: QueueIndex) -> bytes | None:
     """Pack a queue's index into one bytes object. Returns None if the queue is to stay unpacked."""
-    if queue.jobs > _MAX_PACKED_JOBS or queue.large_bytes:
+    if queue.jobs > _MAX_PACKED_JOBS or queue.large_bytes or queue.order is not None:
         return None
     times = queue.times
     try:

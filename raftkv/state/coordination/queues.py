@@ -10,11 +10,31 @@ from collections.abc import Iterator
 from typing import Final
 
 from raftkv.protocol import signatures as ops
-from raftkv.protocol.operations import DONE, Result, Status
-from raftkv.protocol.queue_keys import FAILED, JOBS, MAX_PRIORITY, PRIORITY, TAKEN, TakenJob, split_names, with_revision
+from raftkv.protocol.operations import DONE, FOR_PINGS, Result, Status
+from raftkv.protocol.queue_keys import (
+    FAILED,
+    FAILED_ORDER,
+    JOBS,
+    MAX_ORDERING_KEY_BYTES,
+    MAX_PRIORITY,
+    ORDER,
+    PAUSE,
+    PAUSED,
+    PRIORITY,
+    TAKEN,
+    Order,
+    TakenJob,
+    decode_order,
+    split_key,
+    split_names,
+    with_revision,
+)
 from raftkv.protocol.revisions import from_etcd, to_etcd
 from raftkv.protocol.versions import DEADLINES_VERSION
 from raftkv.state.coordination.holders import check_lease, if_held, use_lease
+from raftkv.state.coordination.job_index import Orphan
+from raftkv.state.pauses import in_pieces
+from raftkv.state.quotas.admission import admit
 from raftkv.state.record import KEY_OVERHEAD_BYTES, create_revision_of, lease_of, value_of, version_of
 from raftkv.state.store import MALFORMED, NO_SPACE, NOT_DONE, Store
 
@@ -23,6 +43,8 @@ TAKEN_BYTES_PER_ENTRY: Final = 4 << 20
 again. This bounds the time to apply the entry and the size of its response. All members must use the same number."""
 _BYTES_PER_EXPIRED_JOB: Final = 8 << 10
 """Each expired job that a take deletes counts as this many bytes towards TAKEN_BYTES_PER_ENTRY."""
+_FREE_PAUSES: Final = 1024
+"""So many pauses are always admitted, even if the store's limit was lowered or its reserve is exhausted."""
 
 _Next = tuple[bytes, bytes, bytes]
 """A queue's name, and the id and the record of its next job."""
@@ -36,7 +58,16 @@ def put_job_with_options(store: Store, op: ops.PutJobWithOptions) -> Result:
     return _put(store, op, op.priority, op.expires)
 
 
-def _put(store: Store, op: ops.PutJob | ops.PutJobWithOptions, priority: int, expires: int) -> Result:
+def put_ordered_job(store: Store, op: ops.PutOrderedJob) -> Result:
+    if op.id_bytes < 0 or not 0 < len(op.id_and_key) - op.id_bytes <= MAX_ORDERING_KEY_BYTES:
+        return MALFORMED
+    job = ops.PutJob(op.name, op.value, op.delay, op.id_and_key[: op.id_bytes])
+    return _put(store, job, op.priority, op.expires, op.id_and_key[op.id_bytes :])
+
+
+def _put(
+    store: Store, op: ops.PutJob | ops.PutJobWithOptions, priority: int, expires: int, ordering_key: bytes = b""
+) -> Result:
     """Add a job to its queue. Returns NOT_DONE if the queue already has a job with this id."""
     key = op.name + JOBS + op.id
     if not op.id or abs(priority) > MAX_PRIORITY:
@@ -47,14 +78,39 @@ def _put(store: Store, op: ops.PutJob | ops.PutJobWithOptions, priority: int, ex
     others = [(op.name + TAKEN + op.id, b"", op.delay)] if op.delay else []
     if priority:
         others.append((op.name + PRIORITY + op.id, b"%d" % priority, expires))
+    if ordering_key:
+        others.append((op.name + ORDER + op.id, Order(ordering_key).encode(), 0))
     size = len(op.value) + (store.ttl_bytes if expires else 0)
-    for other, value, ttl in others:
-        size += len(other) + len(value) + KEY_OVERHEAD_BYTES + (store.ttl_bytes if ttl else 0)
-    if not store.fits(key, size):
+    if ordering_key and store.quotas.all:  # unlike the older operations, this one obeys a quota on a part of the queue
+        sizes = [(other, len(value) + (store.ttl_bytes if ttl else 0)) for other, value, ttl in others]
+        has_space = admit(store, [(key, size), *sizes], 0)
+    else:
+        for other, value, ttl in others:
+            size += len(other) + len(value) + KEY_OVERHEAD_BYTES + (store.ttl_bytes if ttl else 0)
+        has_space = store.fits(key, size)
+    if not has_space:
         return NO_SPACE
     for other, value, ttl in others:
         store.put_with_ttl(other, value, ttl, store.revision + 1)
     store.put_with_ttl(key, op.value, expires, store.revision + 1)
+    store.revision += 1
+    return DONE
+
+
+def pause_queue(store: Store, op: ops.PauseQueue) -> Result:
+    """Pause or resume a queue. Returns NOT_DONE if it is in that state already."""
+    key = op.name + PAUSE
+    if split_key(key)[0] != op.name:
+        return MALFORMED
+    store.reap(key)
+    if (op.name in store.jobs.paused) == bool(op.pauses):
+        return NOT_DONE
+    if not op.pauses:
+        store.delete(key, store.find(key) or b"", store.revision + 1)
+    elif len(store.jobs.paused) < _FREE_PAUSES or store.fits(key, len(PAUSED), FOR_PINGS):
+        store.put(key, PAUSED, 0, store.revision + 1)
+    else:
+        return NO_SPACE
     store.revision += 1
     return DONE
 
@@ -185,6 +241,36 @@ def _delete_job(store: Store, name: bytes, id: bytes, job: bytes) -> None:
         store.delete(name + PRIORITY + id, priority, store.revision)
 
 
+def settle_orders(store: Store) -> None:
+    """Delete the orders of the jobs that have just been deleted, at the revision that has just been written. If a job
+    has moved to or from the failed jobs in this revision, its order moves too."""
+    orphans, store.jobs.orphans = store.jobs.orphans, []
+    for some in in_pieces(sorted(orphans), store.pause):
+        for orphan in some:
+            name, part, id, _ = orphan
+            key = name + (ORDER if part == JOBS else FAILED_ORDER) + id
+            record = store.find(key)
+            if record is None or store.jobs.order_of(key, store.find(name + part + id)) is not None:
+                continue  # the operation has deleted the order too, or has put another job with this id
+            store.delete(key, record, store.revision)
+            if (order := decode_order(value_of(record))) and (moved := _moved_order(store, orphan)):
+                store.put(moved, Order(order.key).encode(), 0, store.revision)
+
+
+def _moved_order(store: Store, orphan: Orphan) -> bytes | None:
+    """Return the key for the order of a deleted job, if the present revision has created the job's successor."""
+    name, part, id, created = orphan
+    new_part, of_order = (FAILED, FAILED_ORDER) if part == JOBS else (JOBS, ORDER)
+    while (successor := store.find(name + new_part + id)) is not None:
+        if create_revision_of(successor) == store.revision:
+            key = name + of_order + id
+            return key if store.jobs.order_of(key, successor) is None else None
+        if part == FAILED:
+            break
+        id = with_revision(id, to_etcd(created))
+    return None
+
+
 def _priority_record(store: Store, name: bytes, id: bytes, job: bytes) -> bytes | None:
     has_priority = store.cluster_version >= DEADLINES_VERSION and store.jobs.priority(name, id, job) != 0
     return store.find(name + PRIORITY + id) if has_priority else None
@@ -198,7 +284,7 @@ def _encode_job(
     store: Store, op: ops.TakeJob | ops.TakeAnyJob, names: list[bytes], name: bytes, id: bytes, taken_at: int
 ) -> bytes | None:
     job = store.find(name + JOBS + id)
-    has_more = any(store.jobs.free(each) > 0 for each in names)
+    has_more = any(store.jobs.free(each) > 0 for each in names) or store.jobs.has_followers(name, id)
     if job and taken_at >= store.history.compacted:  # the job may have been overwritten since it was taken
         job = store.history.record_at(name + JOBS + id, taken_at, store.find)
     return job and TakenJob(_label(op, name, id), value_of(job), version_of(job) - 1, has_more).encode()

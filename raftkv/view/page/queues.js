@@ -6,11 +6,11 @@
   const table = store.makeTable("Queues", ["Name", "Waiting", "Running", "Delayed", "Failed", "Oldest", "Longest hold"]);
   const advice = element("p", { class: "scale" });
 
-  /** The rows are made only if the names change: a row that is drawn anew loses the selected text. */
+  /** The rows are made only if the names or the pauses change: a row that is drawn anew loses the selected text. */
   const draw = (queues) => {
     const shown = store.pageOf(table, queues);
-    const row = ({ name }) => element("tr", {}, element("th", { scope: "row" }, store.short(atob(name))), [...COUNTS, "oldest", "hold"].map(() => element("td")));
-    raft.redraw(table.body, shown.map(({ name }) => name), () => shown.map(row));
+    const row = ({ name, is_paused }) => element("tr", {}, element("th", { scope: "row" }, store.short(atob(name)), is_paused ? " (paused)" : ""), [...COUNTS, "oldest", "hold"].map(() => element("td")));
+    raft.redraw(table.body, shown.map(({ name, is_paused }) => `${name} ${is_paused}`), () => shown.map(row));
     shown.forEach((queue, n) => {
       const [, ...cells] = table.body.rows[n].cells;
       const age = queue.waiting ? store.duration(Math.floor(queue.oldest_age)) : "";

@@ -185,6 +185,7 @@ def test_each_kind_of_read_needs_rights(ask, read):
 ONLY_IN_STREAMS = [
     ("BeforeDeletion", wire.BeforeDeletionRequest(prefix=b"a/")),
     ("GetMany", wire.GetManyRequest(keys=[KEY])),
+    ("Jobs", wire.JobsRequest(name=b"a/queue", id=b"1")),
     ("OldKeys", wire.OldKeysRequest(key=b"a/", range_end=b"a0", revision=1)),
     ("Queues", wire.QueuesRequest(name=b"a/queue")),
     ("Wait", wire.WaitRequest(name=b"a/queue")),

@@ -35,7 +35,7 @@ _SHARED_SETUP = (
     operation(Code.PUT_JOB, b"value of second", b"second"),
     operation(Code.TAKE_JOB, lease=HOLDER, ttl=10),
     operation(Code.LOCK, lease=HOLDER),
-    operation(Code.LOCK_SHARED, b" 2", lease=HOLDER),
+    operation(Code.LOCK_SHARED, b" 2", name=b"s", lease=HOLDER),
 )
 
 
@@ -84,8 +84,9 @@ class Sample(NamedTuple):
 
 
 _TRANSACTION = rpc.TxnRequest(success=[rpc.RequestOp(request_put=rpc.PutRequest(key=b"new"))])
-_WAITER = operation(Code.LOCK_SHARED, b" 1", lease=NEWCOMER, ttl=5, waits=1)
-_HOLDER_GONE = Operation(Code.DELETE, NAME + b"/holders/%x" % HOLDER)
+_WAITER = operation(Code.LOCK_SHARED, b" 1", name=b"s", lease=NEWCOMER, ttl=5, waits=1)
+_PAUSE = operation(Code.PAUSE_QUEUE, pauses=1)
+_HOLDER_GONE = Operation(Code.DELETE, b"s/holders/%x" % HOLDER)
 _FIRST_GONE = {b"q/.jobs/first": None, b"q/.taken/first": None}
 _SECOND_TAKEN = {b"q/.jobs/second": b"value of second", b"q/.taken/second": b""}
 _OF_FIRST = {"tail": b"first", "lease": HOLDER, "revision": _TAKEN}
@@ -124,23 +125,35 @@ SAMPLES = [
     Sample(operation(Code.LOCK, name=b"other", lease=NEWCOMER, ttl=5), {b"other/8": b""}, returns=_NEXT, upserts=True),
     Sample(operation(Code.LOCK, lease=NEWCOMER, ttl=5), {}, Status.NOT_DONE),
     Sample(operation(Code.LOCK, lease=HOLDER), {}, returns=_LOCKED),
+    Sample(operation(Code.LOCK, name=b"s", lease=NEWCOMER, ttl=5), {}, Status.FAILED, returns=35),
+    Sample(operation(Code.LOCK, name=b"s", lease=HOLDER), {}, Status.FAILED, returns=35, setup=(_WAITER, _HOLDER_GONE)),
     Sample(operation(Code.UNLOCK, lease=HOLDER, revision=_LOCKED), {b"q/7": None}),
     Sample(
-        operation(Code.LOCK_SHARED, b" 2", lease=NEWCOMER, ttl=5), {b"q/holders/8": b""}, returns=_NEXT, upserts=True
+        operation(Code.LOCK_SHARED, b" 2", name=b"s", lease=NEWCOMER, ttl=5),
+        {b"s/holders/8": b""},
+        returns=_NEXT,
+        upserts=True,
     ),
-    Sample(operation(Code.LOCK_SHARED, b" 1", lease=NEWCOMER, ttl=5), {}, Status.NOT_DONE),
-    Sample(operation(Code.LOCK_SHARED, b" 2", lease=HOLDER), {}, returns=_SHARED),
-    Sample(operation(Code.LOCK_SHARED, b"no claim", lease=HOLDER), {}, Status.MALFORMED),
-    Sample(_WAITER, {b"q/queue/8": b" 1"}, Status.NOT_DONE, returns=_NEXT, upserts=True),
-    Sample(operation(Code.LOCK_SHARED, b" 1", lease=NEWCOMER), {}, Status.NOT_DONE, returns=_NEXT, setup=(_WAITER,)),
+    Sample(operation(Code.LOCK_SHARED, b" 1", name=b"s", lease=NEWCOMER, ttl=5), {}, Status.NOT_DONE),
+    Sample(operation(Code.LOCK_SHARED, b" 2", name=b"s", lease=HOLDER), {}, returns=_SHARED),
+    Sample(operation(Code.LOCK_SHARED, b" 2", lease=NEWCOMER, ttl=5), {}, Status.FAILED, returns=36),
+    Sample(operation(Code.LOCK_SHARED, b"no claim", name=b"s", lease=HOLDER), {}, Status.MALFORMED),
+    Sample(_WAITER, {b"s/queue/8": b" 1"}, Status.NOT_DONE, returns=_NEXT, upserts=True),
     Sample(
-        operation(Code.LOCK_SHARED, b" 1", lease=NEWCOMER),
-        {b"q/holders/8": b"", b"q/queue/8": None},
+        operation(Code.LOCK_SHARED, b" 1", name=b"s", lease=NEWCOMER),
+        {},
+        Status.NOT_DONE,
+        returns=_NEXT,
+        setup=(_WAITER,),
+    ),
+    Sample(
+        operation(Code.LOCK_SHARED, b" 1", name=b"s", lease=NEWCOMER),
+        {b"s/holders/8": b"", b"s/queue/8": None},
         returns=_NEXT + 2,
         upserts=True,
         setup=(_WAITER, _HOLDER_GONE),
     ),
-    Sample(operation(Code.UNLOCK_SHARED, lease=HOLDER, revision=_SHARED), {b"q/holders/7": None}),
+    Sample(operation(Code.UNLOCK_SHARED, name=b"s", lease=HOLDER, revision=_SHARED), {b"s/holders/7": None}),
     Sample(operation(Code.MARK, b"1", b"done", lease=HOLDER, revision=_LOCKED), {b"q/done": b"1"}, upserts=True),
     Sample(operation(Code.MARK, b"1", b"done", lease=NEWCOMER, revision=_LOCKED), {}, Status.NOT_DONE),
     Sample(operation(Code.PUT_JOB, b"1", b"third"), {b"q/.jobs/third": b"1"}),
@@ -156,6 +169,16 @@ SAMPLES = [
         _SECOND_TAKEN,
         returns=_NEXT,
     ),
+    Sample(
+        operation(Code.PUT_ORDERED_JOB, b"1", b"thirdanna", id_bytes=5),
+        {b"q/.jobs/third": b"1", b"q/.taken/.jobs/order/third": b"order 0 anna"},
+        upserts=True,
+    ),
+    Sample(operation(Code.PUT_ORDERED_JOB, b"1", b"third", id_bytes=5), {}, Status.MALFORMED),
+    Sample(_PAUSE, {b"q/.taken/.jobs/paused": b"paused 1"}, upserts=True),
+    Sample(_PAUSE, {}, Status.NOT_DONE, setup=(_PAUSE,)),
+    Sample(operation(Code.PAUSE_QUEUE), {b"q/.taken/.jobs/paused": None}, setup=(_PAUSE,)),
+    Sample(operation(Code.PAUSE_QUEUE, name=b"q/.jobs/x", pauses=1), {}, Status.MALFORMED),
     Sample(operation(Code.ACK_JOB, **_OF_FIRST), _FIRST_GONE),
     Sample(operation(Code.RETURN_JOB, **_OF_FIRST, delay=5, counts=1), {b"q/.taken/first": b""}),
     Sample(

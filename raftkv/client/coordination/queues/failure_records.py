@@ -37,7 +37,7 @@ _SUFFIXES: Final = re.compile(rb"(~[0-9]+)+")
 
 @dataclass(frozen=True)
 class JobFailure:
-    """Why `work` has set a job aside."""
+    """Why a worker has set a job aside."""
 
     time: datetime
     """In UTC, by the worker's clock."""
@@ -47,16 +47,19 @@ class JobFailure:
     """How often workers have taken the job."""
     exception: str
     """The type of the last attempt's exception, such as `json.decoder.JSONDecodeError`. It is empty if the handler has
-    released the job without raising one."""
+    released the job without raising one, or has called `Job.fail`."""
     message: str
-    """The first 1,000 bytes of the exception's message."""
+    """The first 1,000 bytes of the exception's message, or of the reason for `Job.fail`."""
 
 
 async def write_record(
-    store: RemoteStore, name: bytes, job: TakenJob, taken_at: int, failure: BaseException | None
+    store: RemoteStore, name: bytes, job: TakenJob, taken_at: int, failure: BaseException | str | None
 ) -> None:
-    """Record the failure of a job that this process has taken at the revision `taken_at`, and has just set aside."""
-    exception, message = describe_failure(failure)
+    """Record the failure of a job that this process has taken at the revision `taken_at`, and has just set aside. A
+    str is the reason that `Job.fail` was given."""
+    exception, message = (
+        ("", bounded(failure, _MAX_MESSAGE_BYTES)) if isinstance(failure, str) else describe_failure(failure)
+    )
     fields = {
         "time": time.time(),
         "process": bounded(this_process().decode(errors="replace"), _MAX_NAME_BYTES),

@@ -17,6 +17,7 @@ from raftkv.client.coordination.holds.leases import LeaseRenewer
 from raftkv.client.coordination.queues.cancellation import cancel_all, cancel_job, discard_failed
 from raftkv.client.coordination.queues.consumers import AsyncConsumer, Consumer
 from raftkv.client.coordination.queues.failure_records import JobFailure, delete_records, read_record
+from raftkv.client.coordination.queues.job_status import JobStatus, read_job
 from raftkv.client.coordination.queues.jobs import Jobs, check_parts, checked_delay
 from raftkv.client.errors import NOT_DONE, Error, WrongValue
 from raftkv.client.keys.codecs import Choice
@@ -27,7 +28,7 @@ from raftkv.client.store import StoreCall
 from raftkv.protocol import signatures as ops
 from raftkv.protocol.lock_keys import bounds
 from raftkv.protocol.operations import FOR_PINGS, encode_arguments
-from raftkv.protocol.queue_keys import FAILED, JOBS, MAX_PRIORITY, is_failed_job
+from raftkv.protocol.queue_keys import FAILED, JOBS, MAX_ORDERING_KEY_BYTES, MAX_PRIORITY, Order, is_failed_job
 from raftkv.rpc.clock import monotonic
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.raft_pb2 import QueuesResponse
@@ -50,11 +51,14 @@ class QueueStats:
     delayed: int = 0
     failed: int = 0
     oldest_age: float = 0.0
-    """The seconds since the oldest waiting job was added, excluding the time in which the cluster had no leader."""
+    """The seconds since the oldest waiting job was added, excluding the time in which the cluster had no leader. Jobs
+    that wait behind another one of their ordering key do not count here."""
+    is_paused: bool = False
 
 
 def stats_of(queue: QueuesResponse.Queue) -> QueueStats:
-    return QueueStats(queue.waiting, queue.running, queue.delayed, queue.failed, queue.oldest_age_ms / 1000)
+    counts = queue.waiting, queue.running, queue.delayed, queue.failed
+    return QueueStats(*counts, queue.oldest_age_ms / 1000, queue.is_paused)
 
 
 def _id_bytes(id: str) -> bytes:
@@ -72,6 +76,24 @@ def _checked_id(id: str | None) -> str:
     return id
 
 
+def _checked_order(key: str) -> Order:
+    check_type("ordering_key", key, str)
+    if not 0 < len(data := as_bytes("ordering_key", key)) <= MAX_ORDERING_KEY_BYTES:
+        raise WrongValue(f"an ordering key must have 1 to {MAX_ORDERING_KEY_BYTES} bytes, not {len(data)}; {NOT_DONE}")
+    return Order(data)
+
+
+def job_put(
+    name: bytes, id: bytes, value: bytes, delay: int, priority: int, expires: int, ordering_key: bytes
+) -> ops.PutJob | ops.PutJobWithOptions | ops.PutOrderedJob:
+    """Return the oldest operation that can put this job."""
+    if ordering_key:
+        return ops.PutOrderedJob(name, value, delay, priority, expires, len(id), id + ordering_key)
+    if priority or expires:
+        return ops.PutJobWithOptions(name, value, delay, priority, expires, id)
+    return ops.PutJob(name, value, delay, id)
+
+
 class AsyncQueue(AsyncConsumer[V]):
     """`Queue` for the tasks of an event loop."""
 
@@ -83,37 +105,56 @@ class AsyncQueue(AsyncConsumer[V]):
         return f"<AsyncQueue {self._jobs.name!r}>"
 
     async def put(
-        self, value: V, delay: Seconds = 0, *, id: str | None = None, priority: int = 0, expires: Seconds | None = None
+        self,
+        value: V,
+        delay: Seconds = 0,
+        *,
+        id: str | None = None,
+        priority: int = 0,
+        expires: Seconds | None = None,
+        ordering_key: str | None = None,
     ) -> str:
         """As `Queue.put`."""
-        id, fields = self._prepare_put(value, delay, id, priority, expires)
+        id, fields = self._prepare_put(value, delay, id, priority, expires, ordering_key)
         await self._store.finish(self._store.new_call(*fields))
         return id
 
     def _prepare_put(
-        self, value: V, delay: Seconds, id: str | None, priority: int, expires: Seconds | None
+        self, value: V, delay: Seconds, id: str | None, priority: int, expires: Seconds | None, ordering_key: str | None
     ) -> tuple[str, tuple[int, bytes, bytes, bytes]]:
-        if expires is None and type(delay) is int and type(priority) is int and not (delay or priority):
+        if (
+            expires is None
+            and ordering_key is None
+            and type(delay) is int
+            and type(priority) is int
+            and not (delay or priority)
+        ):
             jobs = self._jobs
             id = _checked_id(id)
             jobs.seems_empty = False
             return id, (_PUT, jobs.name, jobs.codec.encode(value), _NO_DELAY + id.encode())
-        name, id, data, seconds, priority, ttl = self._checked_job(value, delay, id, priority, expires)
-        operation: tuple[Any, ...] = ops.PutJob(name, data, seconds or 0, id.encode())
-        if priority or ttl:
-            operation = ops.PutJobWithOptions(name, data, seconds or 0, priority, ttl or 0, id.encode())
-        self._jobs.seems_empty &= seconds is not None
-        return id, encode_arguments(operation)
+        job = self._checked_job(value, delay, id, priority, expires, ordering_key)
+        key = b"" if job.order is None else job.order.key
+        operation = job_put(job.name, job.id.encode(), job.value, job.delay or 0, priority, job.expires or 0, key)
+        self._jobs.seems_empty &= job.delay is not None
+        return job.id, encode_arguments(operation)
 
     def putting(
-        self, value: V, delay: Seconds = 0, *, id: str | None = None, priority: int = 0, expires: Seconds | None = None
+        self,
+        value: V,
+        delay: Seconds = 0,
+        *,
+        id: str | None = None,
+        priority: int = 0,
+        expires: Seconds | None = None,
+        ordering_key: str | None = None,
     ) -> PutJob:
         """As `Queue.putting`."""
-        return PutJob(*self._checked_job(value, delay, id, priority, expires))
+        return self._checked_job(value, delay, id, priority, expires, ordering_key)
 
     def _checked_job(
-        self, value: V, delay: Seconds, id: str | None, priority: int, expires: Seconds | None
-    ) -> tuple[bytes, str, bytes, int | None, int, int | None]:
+        self, value: V, delay: Seconds, id: str | None, priority: int, expires: Seconds | None, ordering_key: str | None
+    ) -> PutJob:
         if type(priority) is not int:
             check_type("priority", priority, int)
         if abs(priority) > MAX_PRIORITY:
@@ -122,7 +163,8 @@ class AsyncQueue(AsyncConsumer[V]):
         ttl = None if expires is None else checked_ttl(expires, "expires")
         if seconds and ttl and ttl <= seconds:
             raise WrongValue(f"the job would expire before its delay ends: expires counts from the put; {NOT_DONE}")
-        return self._jobs.name, _checked_id(id), self._jobs.codec.encode(value), seconds, priority, ttl
+        order = None if ordering_key is None else _checked_order(ordering_key)
+        return PutJob(self._jobs.name, _checked_id(id), self._jobs.codec.encode(value), seconds, priority, ttl, order)
 
     async def count(self) -> int:
         """The number of jobs that are neither acknowledged nor set aside."""
@@ -132,6 +174,22 @@ class AsyncQueue(AsyncConsumer[V]):
     async def stats(self) -> QueueStats:
         """How many jobs wait, run, are delayed and have failed, and for how long the oldest has waited."""
         return next(map(stats_of, await self._store.queues(self._jobs.name)), QueueStats())
+
+    async def job(self, id: str) -> JobStatus | None:
+        """Return the state of the job with this id. Returns None if there is none, for example because it has been
+        acknowledged. If a failed job's id has been put again, this describes the new job."""
+        return await read_job(self._store, self._jobs.name, _id_bytes(id))
+
+    async def pause(self) -> bool:
+        """Give no further job to any worker until `resume`. Returns False if the queue is paused already.
+
+        Jobs that workers have already taken may finish. Jobs can still be added, and their delays and expiry go on.
+        """
+        return bool(await self._store.apply(*encode_arguments(ops.PauseQueue(self._jobs.name, 1))))
+
+    async def resume(self) -> bool:
+        """End a pause. Waiting workers continue at once. Returns False if the queue is not paused."""
+        return bool(await self._store.apply(*encode_arguments(ops.PauseQueue(self._jobs.name, 0))))
 
     async def cancel(self, id: str) -> bool:
         """Remove a job that waits or is delayed. Returns False if there is none with this id, or a worker holds it."""
@@ -148,8 +206,9 @@ class AsyncQueue(AsyncConsumer[V]):
         return _AsyncFailedJobs(self._jobs)
 
     async def retry(self, id: str) -> bool:
-        """Put a job of `failed` back at the end of the queue, with priority 0, and reset its count of attempts. Returns
-        False if there is none with this id, or if the id has been put again and that job is still in the queue."""
+        """Put a job of `failed` back at the end of the queue, with priority 0, and reset its count of attempts. It
+        keeps its ordering key. Returns False if there is none with this id, or if the id has been put again and that
+        job is still in the queue."""
         name = _id_bytes(id)
         deadline = monotonic() + self._store.timeout
         if not is_failed_job(self._jobs.name, failed := self._jobs.name + FAILED + name):
@@ -167,11 +226,12 @@ class AsyncQueue(AsyncConsumer[V]):
         return False
 
     async def failure(self, id: str) -> JobFailure | None:
-        """Why `work` has set this job of `failed` aside. Returns None if there is no such job, or no record.
+        """Why a worker has set this job of `failed` aside. Returns None if there is no such job, or no record.
 
-        A job has no record if its last worker died, used `take`, or could not write the record because the store was
-        full, or if `CANCEL --force` has set the job aside. A Celery worker writes a record only for a task that it does
-        not know or cannot read. A record is deleted when you retry or discard the job, or after 30 days.
+        A job has no record if its last worker died, used `take` without `Job.fail`, or could not write the record
+        because the store was full, or if `CANCEL --force` has set the job aside. A Celery worker writes a record only
+        for a task that it does not know or cannot read. A record is deleted when you retry or discard the job, or after
+        30 days.
         """
         return await read_record(self._store, self._jobs.name, _id_bytes(id))
 
@@ -228,7 +288,14 @@ class Queue(Consumer[AsyncQueue[V], V]):
     once."""
 
     def put(
-        self, value: V, delay: Seconds = 0, *, id: str | None = None, priority: int = 0, expires: Seconds | None = None
+        self,
+        value: V,
+        delay: Seconds = 0,
+        *,
+        id: str | None = None,
+        priority: int = 0,
+        expires: Seconds | None = None,
+        ordering_key: str | None = None,
     ) -> str:
         """Add a job at the end, and return its id. No worker gets it for `delay` seconds. If the queue already has a
         waiting, delayed or running job with this `id`, nothing is changed. An id may contain slashes, but none of its
@@ -238,32 +305,45 @@ class Queue(Consumer[AsyncQueue[V], V]):
         seconds is deleted. Once it has been taken, it no longer expires, even if it returns to the queue. After its
         `delay`, a job is delivered before the jobs that were added after it. `delay` and `expires` are rounded up to
         whole seconds, and keep running while the cluster is down.
+
+        Jobs with the same `ordering_key`, of up to 1,024 bytes, run one at a time in the order of their puts. A job
+        holds up the later ones of its key until it is acknowledged, set aside, cancelled or expired. A priority only
+        chooses among the first jobs of the keys.
         """
-        id, (code, key, data, rest) = self._twin._prepare_put(value, delay, id, priority, expires)
+        id, (code, key, data, rest) = self._twin._prepare_put(value, delay, id, priority, expires, ordering_key)
         self._portal.store.client._call(code, key, data, rest, StoreCall)
         return id
 
     def putting(
-        self, value: V, delay: Seconds = 0, *, id: str | None = None, priority: int = 0, expires: Seconds | None = None
+        self,
+        value: V,
+        delay: Seconds = 0,
+        *,
+        id: str | None = None,
+        priority: int = 0,
+        expires: Seconds | None = None,
+        ordering_key: str | None = None,
     ) -> PutJob:
         """Return `put` as an operation for a transaction. Its attribute `id` is the job's id.
 
             client.transaction(when=Absent("orders/7"), then=[Put("orders/7", "new"), mails.putting({"order": 7})])
 
         The jobs of one transaction are taken in the order of their ids. Unless you choose the ids, this is the order of
-        the calls of `putting`.
+        the calls of `putting`. Jobs with the same `ordering_key` always run in the order of the transaction's
+        operations.
         """
-        return self._twin.putting(value, delay, id=id, priority=priority, expires=expires)
+        return self._twin.putting(value, delay, id=id, priority=priority, expires=expires, ordering_key=ordering_key)
 
     @property
     def failed(self) -> View[V]:
-        """A mapping from id to value of the jobs that were set aside after `max_attempts`. A value that can't be
-        decoded is returned as bytes. Deleting an item discards the job. With asyncio, await `delete(id)` instead. If a
-        job is set aside while another failed job has the same id, the id gets a suffix, as in `7~1042`."""
+        """A mapping from id to value of the jobs that were set aside after `max_attempts` or by `Job.fail`. A
+        value that can't be decoded is returned as bytes. Deleting an item discards the job. With asyncio, await
+        `delete(id)` instead. If a job is set aside while another failed job has the same id, the id gets a suffix, as
+        in `7~1042`."""
         return _FailedJobs(self)
 
     # Generated from AsyncQueue by scripts/generate_blocking.py, up to the end of the class:
-    # count, stats, cancel, clear, retry, failure
+    # count, stats, job, pause, resume, cancel, clear, retry, failure
 
     def count(self) -> int:
         """The number of jobs that are neither acknowledged nor set aside."""
@@ -272,6 +352,22 @@ class Queue(Consumer[AsyncQueue[V], V]):
     def stats(self) -> QueueStats:
         """How many jobs wait, run, are delayed and have failed, and for how long the oldest has waited."""
         return self._portal.call(self._twin.stats())
+
+    def job(self, id: str) -> JobStatus | None:
+        """Return the state of the job with this id. Returns None if there is none, for example because it has been
+        acknowledged. If a failed job's id has been put again, this describes the new job."""
+        return self._portal.call(self._twin.job(id))
+
+    def pause(self) -> bool:
+        """Give no further job to any worker until `resume`. Returns False if the queue is paused already.
+
+        Jobs that workers have already taken may finish. Jobs can still be added, and their delays and expiry go on.
+        """
+        return self._portal.call(self._twin.pause())
+
+    def resume(self) -> bool:
+        """End a pause. Waiting workers continue at once. Returns False if the queue is not paused."""
+        return self._portal.call(self._twin.resume())
 
     def cancel(self, id: str) -> bool:
         """Remove a job that waits or is delayed. Returns False if there is none with this id, or a worker holds it."""
@@ -283,15 +379,17 @@ class Queue(Consumer[AsyncQueue[V], V]):
         return self._portal.call(self._twin.clear())
 
     def retry(self, id: str) -> bool:
-        """Put a job of `failed` back at the end of the queue, with priority 0, and reset its count of attempts. Returns
-        False if there is none with this id, or if the id has been put again and that job is still in the queue."""
+        """Put a job of `failed` back at the end of the queue, with priority 0, and reset its count of attempts. It
+        keeps its ordering key. Returns False if there is none with this id, or if the id has been put again and that
+        job is still in the queue."""
         return self._portal.call(self._twin.retry(id))
 
     def failure(self, id: str) -> JobFailure | None:
-        """Why `work` has set this job of `failed` aside. Returns None if there is no such job, or no record.
+        """Why a worker has set this job of `failed` aside. Returns None if there is no such job, or no record.
 
-        A job has no record if its last worker died, used `take`, or could not write the record because the store was
-        full, or if `CANCEL --force` has set the job aside. A Celery worker writes a record only for a task that it does
-        not know or cannot read. A record is deleted when you retry or discard the job, or after 30 days.
+        A job has no record if its last worker died, used `take` without `Job.fail`, or could not write the record
+        because the store was full, or if `CANCEL --force` has set the job aside. A Celery worker writes a record only
+        for a task that it does not know or cannot read. A record is deleted when you retry or discard the job, or after
+        30 days.
         """
         return self._portal.call(self._twin.failure(id))

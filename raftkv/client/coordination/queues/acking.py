@@ -1,0 +1,142 @@
+"""Carries out the transactions that acknowledge a job (`Job.acking`).
+
+The job's hold guards both branches. It is added to the conditions, and `otherwise` is nested under a second test of the
+hold. So the transaction's status, which is all that a session remembers, still tells whether `then` was carried out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Coroutine, Iterable, Sequence
+from typing import TYPE_CHECKING, Any
+
+from raftkv.client.coordination.holds.guarded_writes import transact_guarded
+from raftkv.client.errors import NOT_DONE, NotApplied, NotHeld, WrongType, WrongValue
+from raftkv.client.keys.transactions import (
+    Condition,
+    Delete,
+    Guarded,
+    Operation,
+    Outcome,
+    as_operations,
+    transaction_request,
+    with_holds,
+)
+from raftkv.client.store import RemoteStore
+from raftkv.protocol.queue_keys import JOBS, PRIORITY
+from raftkv.wire.etcd import rpc_pb2 as rpc
+
+if TYPE_CHECKING:
+    from raftkv.client.coordination.queues.jobs import AsyncJob
+
+
+class AckJob:
+    """Remove a held job from its queue. `Job.acking` creates it."""
+
+    def __init__(self, job: AsyncJob[Any]) -> None:
+        self.job = job
+
+    def operation(self) -> rpc.RequestOp:
+        job = self.job
+        key = job.queue + JOBS + job._job.id
+        # If the job was deleted while it was held, a new job may have its id. That one stays.
+        is_same = rpc.Compare(key=key, target=rpc.Compare.CREATE, result=rpc.Compare.LESS)
+        is_same.create_revision = job._ticket.revision
+        deletions = [Delete(each).operation() for each in (job._ticket.key, key, job.queue + PRIORITY + job._job.id)]
+        return rpc.RequestOp(request_txn=rpc.TxnRequest(compare=[is_same], success=deletions, failure=deletions[:1]))
+
+
+def transact(
+    store: RemoteStore,
+    when: Condition | Iterable[Condition],
+    then: Operation | Iterable[Operation],
+    otherwise: Operation | Iterable[Operation],
+    reserve: int,
+) -> Coroutine[Any, Any, Outcome]:
+    """Return a coroutine that carries out a transaction, as `Client.transaction` describes. The arguments are read at
+    once, since they may be generators that call the client."""
+    conditions, tickets = with_holds(when)
+    success = as_operations("then", then)
+    failure = as_operations("otherwise", otherwise)
+    if reserve not in (0, 1, 2):
+        raise WrongValue(f"reserve must be 0, 1 or 2, not {reserve!r}")
+    if jobs := _jobs_in(success + failure):
+        return _transact_acking(store, jobs, conditions, success, failure, int(reserve))
+    request, timed = transaction_request(conditions, success, failure)
+    request.reserve = int(reserve)
+
+    async def send() -> Outcome:
+        return Outcome(request, await transact_guarded(store, tickets, request, timed))
+
+    return send()
+
+
+def _jobs_in(operations: Sequence[Operation]) -> list[AsyncJob[Any]]:
+    return [*{each.job: None for each in operations if isinstance(each, AckJob)}]
+
+
+async def _transact_acking(
+    store: RemoteStore,
+    jobs: list[AsyncJob[Any]],
+    conditions: list[Condition],
+    success: list[Operation],
+    failure: list[Operation],
+    reserve: int,
+) -> Outcome:
+    if any(job._renewer.store is not store for job in jobs):
+        raise WrongType(f"a job must be acknowledged by the client that has taken it; {NOT_DONE}")
+    for job in jobs:
+        if job.holder().is_void():
+            job._ticket._lose()
+    earlier_doubts = [job._ticket.is_ack_in_doubt for job in jobs]
+
+    def note_known_outcome() -> None:
+        for job, doubt in zip(jobs, earlier_doubts, strict=True):
+            job._ticket.is_ack_in_doubt = doubt
+
+    try:
+        for job in jobs:
+            job._ticket.is_ack_in_doubt = True  # until proven otherwise, since an interrupt may come anywhere
+            job._ticket.may_delete_key = True
+        try:
+            outcome = await _send(store, jobs, conditions, success, failure, reserve)
+        except NotApplied:
+            note_known_outcome()
+            raise
+        for job in () if outcome is None else _jobs_in(success if outcome else failure):
+            job._note_acked()
+        note_known_outcome()
+    finally:
+        for job in jobs:
+            job._ticket.may_delete_key = False
+    if outcome is not None:
+        return outcome
+    if len(jobs) == 1:  # of several jobs, the watches of their holds find the lost one
+        jobs[0]._ticket._lose()
+    raise NotHeld._because("lost: a job's lease has ended, or its key was deleted", NOT_DONE, "FAILED_PRECONDITION")
+
+
+async def _send(
+    store: RemoteStore,
+    jobs: list[AsyncJob[Any]],
+    conditions: list[Condition],
+    success: list[Operation],
+    failure: list[Operation],
+    reserve: int,
+) -> Outcome | None:
+    """Send the transaction. Returns None if nothing was applied, because one of the jobs is no longer held."""
+    guards, tickets = with_holds([*conditions, *jobs])
+    holds = [compare for job in jobs for compare in job._ticket.conditions()]
+    while True:
+        request, timed = transaction_request(guards, success, [Guarded(holds, failure)] if conditions else ())
+        request.reserve = reserve
+        response = await transact_guarded(store, tickets, request, timed)
+        if response.succeeded:
+            return Outcome(request, response)
+        if not conditions:
+            return None
+        # A response is incomplete only if the first one was lost, and nothing was changed. Then ask again.
+        if response.responses[0].HasField("response_txn"):
+            nested = response.responses[0].response_txn
+            otherwise = rpc.TxnResponse(header=response.header, responses=nested.responses)
+            carried_out = rpc.TxnRequest(failure=request.failure[0].request_txn.success)
+            return Outcome(carried_out, otherwise) if nested.succeeded else None

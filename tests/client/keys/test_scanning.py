@@ -1,0 +1,39 @@
+"""`scan` yields any number of entries at one revision."""
+
+from uuid import uuid4
+
+import pytest
+
+from raftkv import Compacted, Put
+from raftkv.client.internal import call_leader
+from raftkv.client.store import RemoteStore
+from raftkv.wire.etcd.rpc_pb2 import CompactionRequest
+
+
+@pytest.fixture
+def prefix(client):
+    prefix = f"{uuid4().hex}/"
+    for first in range(0, 3000, 100):
+        client.transaction(then=[Put(f"{prefix}{number:04}", "old") for number in range(first, first + 100)])
+    return prefix
+
+
+def test_scan_reads_bounded_pages_at_one_revision(client, prefix, monkeypatch):
+    read = RemoteStore.range
+    limits = []
+    monkeypatch.setattr(RemoteStore, "range", lambda store, page: limits.append(page.limit) or read(store, page))
+    entries = client.scan(prefix)
+    first = next(entries)
+    client.transaction(then=[Put(f"{prefix}2999", "new"), Put(f"{prefix}3000", "new")])
+    found = [(entry.key, entry.value) for entry in (first, *entries)]
+    assert found == [(f"{prefix}{number:04}".encode(), b"old") for number in range(3000)]
+    assert 0 < min(limits) <= max(limits) <= 1000
+    assert not [*client.scan(prefix + "none")]
+
+
+def test_scan_never_continues_at_another_revision(client, prefix):
+    entries = client.scan(prefix)
+    next(entries)
+    call_leader(client, "/etcdserverpb.KV/Compact", CompactionRequest(revision=client.put(prefix, "")))
+    with pytest.raises(Compacted, match="begin another scan"):
+        list(entries)
