@@ -6,7 +6,7 @@ The tests follow the manual under systemd, Compose and Kubernetes, while a clien
                           replace a member and the CAs, and recover from a surviving member and from a backup
     systemd and Compose   They renew and revoke certificates, and start the unit and the compose file in `deploy/`. They
                           use `raftkv apply` to install, upgrade, change settings and replace a machine
-    systemd               They use `raftkv apply` to downgrade to 1.10.0, change certificates, and repair machines whose
+    systemd               They use `raftkv apply` to upgrade from 1.10.0, change certificates, and repair machines whose
                           Python was replaced. They kill it midway, and run it through a bastion, with a sudo password
                           and with `ufw limit`
     a single container    They run the manual's examples, also as another user, with a tmpfs, and with a volume of the

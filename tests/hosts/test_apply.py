@@ -167,19 +167,23 @@ def test_older_cluster_is_upgraded_only_with_all_members_stopped(cluster):
 
 
 @only_systemd
-def test_tools_of_the_last_release_upgrade_to_this_one_and_go_back(cluster):
+def test_tools_of_the_last_release_upgrade_to_this_one_but_do_not_go_back(cluster):
     cluster.set_up(program=release(LAST_RELEASE))
     with Writer(cluster.network):
-        for program in this_tree(), release(LAST_RELEASE):
-            version = program.wheel.name.split("-")[1]
-            cluster.admin.run("rm -rf wheels")
-            gather_wheels(cluster, program)
-            said = apply(cluster, "--package wheels")
-            assert ("downgrade" in said) == (version != __version__)
-            assert sum("restart" in each for each in steps_in(said)) == 3
-            assert "nothing to do" in apply(cluster, "--package wheels")
-            report = cluster.admin.attempt("raftkv doctor --profile cluster/admin").stdout  # a busy disk may be slow
-            assert re.search(rf"3 of 3 members respond, member \d leads, version {version}\b(?! and)", report)
+        cluster.admin.run("rm -rf wheels")
+        gather_wheels(cluster, this_tree())
+        said = apply(cluster, "--package wheels")
+        assert sum("restart" in each for each in steps_in(said)) == 3
+        assert "nothing to do" in apply(cluster, "--package wheels")
+        report = cluster.admin.attempt("raftkv doctor --profile cluster/admin").stdout  # a busy disk may be slow
+        assert re.search(rf"3 of 3 members respond, member \d leads, version {__version__}\b(?! and)", report)
+
+        cluster.admin.use(None)  # the tools of the last release do not know what it cannot read
+        cluster.admin.run("raftkv setup cluster; rm -rf wheels")
+        gather_wheels(cluster, release(LAST_RELEASE))
+        processes = cluster.processes()
+        assert "cannot go back to raftkv 1.10.0" in apply(cluster, "--package wheels", status=1)
+        assert cluster.processes() == processes
 
 
 @only_systemd

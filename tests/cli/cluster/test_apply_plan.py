@@ -1,5 +1,7 @@
 """The plan and the loop of `raftkv apply`, on a model of the machines that checks each step for safety."""
 
+import re
+import subprocess
 from contextlib import suppress
 from dataclasses import replace
 from itertools import count, product
@@ -12,6 +14,7 @@ from raftkv.cli.cluster.planning.plan import plan
 from raftkv.cli.cluster.planning.steps import Action
 from raftkv.cli.cluster.rollout.loop import Rollout
 from raftkv.cli.program import Failed
+from tests.support.releases import ROOT
 
 ID = "ab" * 16
 LEASE_S = 8
@@ -389,3 +392,24 @@ def test_broken_program_is_rebuilt_under_the_rules_of_any_restart(sets, is_repai
     now = Model(old_program={1}, unprepared={1}, **sets).gather_facts()
     planned = plan(now.with_machine(1, why_broken="no Python", is_repair=is_repair))
     assert ", ".join(f"{each.action.name} {each.machine.id}" for each in planned.steps) == steps
+
+
+@pytest.mark.parametrize("field", ["version", "image_version"])
+@pytest.mark.parametrize(("state_version", "is_refused"), [(10, False), (11, True)])
+def test_last_release_is_installed_only_until_the_version_has_risen(field, state_version, is_refused):
+    model = Model(upgrade=True, overrides={2: {field: "1.10.0"}}, options={"state_version": state_version})
+    planned = plan(model.gather_facts())
+    assert (not planned.steps, "cannot go back to raftkv 1.10.0" in str(planned.problems)) == (is_refused, is_refused)
+
+
+@pytest.mark.parametrize(
+    ("former", "state_version", "goes_back"),
+    [("1.10.0", "11", False), ("1.10.0", "10", True), ("1.10.0", "", True), ("2.0.0", "11", True), ("", "11", True)],
+)
+def test_failed_restart_goes_back_only_to_a_release_that_can_read_the_log(former, state_version, goes_back):
+    agent = (ROOT / "raftkv/cli/cluster/scripts/agent.sh").read_text()
+    functions = re.findall(r"^(?:fail|check_can_go_back|go_back)\(\) \{.*?^\}", agent, re.DOTALL | re.MULTILINE)
+    stubs = [f"ask_cluster() {{ echo {state_version}; }}", "restore_program() { echo restored; exit; }"]
+    script = "\n".join(["set -eu", f"name=kv1 former_version={former}", *functions, *stubs, "go_back"])
+    done = subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=False)
+    assert (done.stdout == "restored\n", "1.10.0 cannot read" not in done.stderr) == (goes_back, goes_back)

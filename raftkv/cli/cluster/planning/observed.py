@@ -42,6 +42,8 @@ class MachineState:
     """Whether the wanted program only replaces a broken installation of the same raftkv, which needs no backup."""
     version: str = ""
     """The version of raftkv with which its node would start; empty if that is not known yet."""
+    image_version: str = ""
+    """The version that the tag of its folder's image names, if any."""
 
     @property
     def stays_broken(self) -> bool:
@@ -84,6 +86,8 @@ class ObservedState:
     leaders_cluster_id: str = ""
     too_old: tuple[str, ...] = ()
     """For each member that runs a release before OLDEST_PEER_RELEASE, a text that says so."""
+    state_version: int = 0
+    """The highest version of the state machine that a member has reported for the cluster."""
     lease_s: float = 0.0
     unrevoked: frozenset[int] = frozenset()
     """The ids of removed machines with a certificate that the folder's revocation lists lack."""

@@ -15,7 +15,7 @@ from raftkv.cli.cluster.planning.observed import MachineState, ObservedState
 from raftkv.cli.cluster.planning.steps import INSTALLING, Action, Step
 from raftkv.cli.cluster.scripts.ask_cluster import restart_risk
 from raftkv.doctor.folder_checks import differences
-from raftkv.protocol.versions import OLDEST_PEER_RELEASE, is_too_old, version_key
+from raftkv.protocol.versions import OLDEST_PEER_RELEASE, cannot_apply, is_too_old, version_key
 
 NO_LEADER: Final = (
     "no leader responds; a majority of the members must be running, and this computer must reach their client port, "
@@ -74,6 +74,13 @@ def _refusals(observed: ObservedState) -> Iterator[str]:
         )
     elif old := [state.version for _, state in observed.reached if is_too_old(state.version)]:
         yield f"a node would start with raftkv {old[0]}; install {OLDEST_PEER_RELEASE} or later"
+    wanted = [state.version or state.image_version for _, state in observed.reached]
+    if lacking := [version for version in wanted if cannot_apply(version, observed.state_version)]:
+        yield (
+            f"the cluster cannot go back to raftkv {lacking[0]}: all members have been upgraded, so its log has "
+            f"version {observed.state_version} of the state machine, which that release cannot read. Keep the newer "
+            'release, or see "Go back to the earlier release" in the manual'
+        )
     ids = {machine.name: state.cluster_id for machine, state in observed.reached}
     ids["the leader"] = observed.leaders_cluster_id
     for machine in observed.cluster.removed:

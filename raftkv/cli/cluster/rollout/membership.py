@@ -32,7 +32,8 @@ def with_members(observed: ObservedState, admin: Path) -> ObservedState:
         addresses = {}
         committed = 0
     too_old = [f"{each.address} {each.failure.reason}" for each in view.silent if each.failure.kind is Cause.TOO_OLD]
-    observed = replace(observed, too_old=(*too_old,))
+    state_version = max((each.reply.state_version for each in view.responding), default=0)
+    observed = replace(observed, too_old=(*too_old,), state_version=state_version)
     cas = read_certificates(admin / f"{CLIENT_CA}.pem")
     observed = replace(observed, lockouts=(*lockouts(observed.cluster, cas, [*map(reported_by, view.responding)]),))
     if not view.responding and not observed.awaits_init and any(state.is_running for _, state in observed.reached):

@@ -53,10 +53,19 @@ def image_warnings(installed: Files, files: Files) -> Iterator[str]:
 
     This compares only the tags, because a machine may not have pulled the new image when the plan is shown.
     """
-    images = (str(node_service(each.get("compose.yaml", b"")).get("image")) for each in (installed, files))
-    old, new = map(_VERSIONED_IMAGE.fullmatch, images)
+    old, new = map(_versioned_image, (installed, files))
     if old and new and old["name"] == new["name"] and version_key(new["version"]) < version_key(old["version"]):
         yield f"gets a downgrade from the image {old[0]} to {new[0]}"
+
+
+def _versioned_image(files: Files) -> re.Match[str] | None:
+    return _VERSIONED_IMAGE.fullmatch(str(node_service(files.get("compose.yaml", b"")).get("image")))
+
+
+def _version_of_image(files: Files) -> str:
+    """Return the version in the image's tag. Only an image named raftkv is known to be numbered like raftkv."""
+    image = _versioned_image(files)
+    return image["version"] if image and image["name"].rpartition("/")[2] == "raftkv" else ""
 
 
 def compare(
@@ -98,6 +107,7 @@ def compare(
         why_broken=facts.get("broken", ""),
         is_repair=bool(target and target.is_repair),
         version=target.version if target else facts.get("version", ""),
+        image_version=_version_of_image(files),
     )
 
 

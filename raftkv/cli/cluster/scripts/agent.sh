@@ -143,11 +143,22 @@ remember_former() {
         place=$(running_file "$file")
         [ ! -e "$place" ] || cp "$place" "$work/former"
     done
+    former_version=$(run_client --version 2>/dev/null | first_version) || former_version=
     remember_program
+}
+
+# The last member's first response as 2.0.0 raises the version of the state machine, even if its restart then fails.
+check_can_go_back() {
+    case $former_version in 1.*) ;; *) return 0 ;; esac
+    state_version=$(ask_cluster version 2>/dev/null) || return 0
+    [ "$state_version" -gt 10 ] 2>/dev/null || return 0
+    fail "$name keeps its new version and settings: all members have been upgraded, so raftkv $former_version cannot" \
+        "read the cluster's log any more. Fix the cause that \`raftkv-machine logs\` shows, and repeat this command"
 }
 
 # The certificates stay: the former ones may have expired, or lack a revocation.
 go_back() {
+    check_can_go_back
     restore_program
     [ -e "$work/former/${services%% *}" ] || exit 1
     for file in "$work/former"/*; do

@@ -3,6 +3,7 @@
 
     ask_cluster.py survey ID   prints the fields of `Survey` in one line
     ask_cluster.py port        prints the node's address for clients if it refuses them; needs the node's environment
+    ask_cluster.py version     prints the cluster's version of the state machine, or 0 if that is not known
 
 The installed raftkv may be older or newer than this file, which therefore imports only the standard library.
 """
@@ -115,9 +116,11 @@ def refusing_address(environment: Mapping[str, str]) -> str:
 
 
 def main(verb: str, own_id: str = "") -> None:
-    """Print the result of `survey` or `port`."""
+    """Print the result of `survey`, `port` or `version`."""
     if verb == "port":
         print(refusing_address(os.environ))
+    elif verb == "version":
+        print(max((row.get("state_version", 0) for row in _ask("STATUS")), default=0))
     else:
         statuses = _ask("STATUS")
         print(survey(int(own_id), statuses, _ask("MEMBERS") if any(row["serving"] for row in statuses) else []))
