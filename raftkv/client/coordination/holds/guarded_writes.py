@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from raftkv.client.arguments import Seconds
 from raftkv.client.errors import NOT_DONE, NotApplied, NotHeld
@@ -19,18 +19,26 @@ from raftkv.client.keys.transactions import puts_in
 from raftkv.client.store import RemoteStore
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
-if TYPE_CHECKING:
-    from raftkv.client.coordination.holds.tickets import Ticket
-
 _LOG: Final = logging.getLogger("raftkv.client.coordination.queues")
 _FIRST_PAUSE_S: Final = 0.1
 _LONGEST_PAUSE_S: Final = 3.0
 """The pause between two attempts doubles up to this time, since each attempt is an entry of the log."""
 
 
+class Guard(Protocol):
+    """A `Ticket` (tickets.py)."""
+
+    @property
+    def waits_for_space(self) -> bool: ...
+
+    def is_void(self) -> bool: ...
+
+    async def pause_for_space(self, seconds: float) -> bool: ...
+
+
 async def transact_guarded(
     store: RemoteStore,
-    tickets: Sequence[Ticket],
+    tickets: Sequence[Guard],
     request: rpc.TxnRequest,
     timed: Sequence[tuple[rpc.PutRequest, Seconds]] = (),
 ) -> rpc.TxnResponse:
@@ -58,7 +66,7 @@ async def transact_guarded(
             put.lease = 0  # the refused attempt has revoked it
 
 
-def _is_any_void(tickets: Sequence[Ticket]) -> bool:
+def _is_any_void(tickets: Sequence[Guard]) -> bool:
     return any(ticket.is_void() for ticket in tickets)
 
 
