@@ -670,6 +670,17 @@ def test_quota_waits_for_a_new_cluster_to_record_its_version():
     assert network.session.next_request(network.now)
 
 
+def test_call_that_has_waited_for_a_leader_still_waits_for_its_version(net):
+    """As when a cluster starts on old data, or on a snapshot of etcd."""
+    net.session.etcd_api_enabled = True
+    [call] = net.submit(code=Code.SET_WITH_TTL)
+    net.now += 3
+    net.reconnect()
+    assert (net.send_writes(), call.outcome) == ([], PENDING)
+    net.session.state_version = 10
+    assert net.send_writes() == [call]
+
+
 def test_missing_version_is_also_blamed_on_a_member_that_is_down(net):
     """As when a new cluster loses its first leader before that has recorded the version."""
     net.session.etcd_api_enabled = True
