@@ -78,7 +78,6 @@ _NOT_LEADER: Final = RpcError(StatusCode.FAILED_PRECONDITION, "does not lead any
 CALLS: Final[Mapping[str, tuple[type[Message], Callable[[Server], Method]]]] = {
     "Range": (rpc.RangeRequest, lambda server: partial(server.kv.encoded_range, is_sent_whole=True)),
     "LeaseGrant": (rpc.LeaseGrantRequest, lambda server: server.leases.grant),
-    "LeaseRevoke": (rpc.LeaseRevokeRequest, lambda server: server.leases.revoke),
     "LeaseKeepAlive": (rpc.LeaseKeepAliveRequest, lambda server: server.leases.keep_alive),
     "LeaseTimeToLive": (rpc.LeaseTimeToLiveRequest, lambda server: server.leases.time_to_live),
     "LeaseLeases": (rpc.LeaseLeasesRequest, lambda server: server.leases.leases),
@@ -95,7 +94,7 @@ CALLS: Final[Mapping[str, tuple[type[Message], Callable[[Server], Method]]]] = {
 """What `ClientRequest.call` can name -> (type of the request, the server's method)."""
 _KINDS: Final = {name: kind_of_method(name) for name in (*CALLS, "Wait")}
 _UNKNOWN_CALL: Final = Empty, lambda server: lambda request, caller, reply: reply(UNKNOWN_METHOD)
-_CHANGES: Final = ("LeaseGrant", "LeaseRevoke", "LeaseKeepAlive", "RenewLeases", "Wait")
+_CHANGES: Final = ("LeaseGrant", "LeaseKeepAlive", "RenewLeases", "Wait")
 """The calls that change something. Their responses are short, and are sent even if the memory for responses is full: a
 refusal would wrongly say that nothing has been done."""
 

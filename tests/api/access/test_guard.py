@@ -390,7 +390,6 @@ def test_value_of_a_denied_key_is_not_read(node):
     ("path", "message"),
     [
         (REVOKE, REVOCATION),
-        (STREAM, wire.ClientRequest(id=1, call="LeaseRevoke", message=REVOCATION.SerializeToString())),
         (SERVE, wire.ServeClientRequest(batch=encode_operations([REVOKING], 0, 0))),
     ],
 )
