@@ -24,7 +24,7 @@ from raftkv.client.arguments import as_bytes, checked_ttl, range_of_prefix
 from raftkv.client.client import Client
 from raftkv.client.coordination.queues.queue import job_put
 from raftkv.client.errors import Error, NotApplied, OutcomeUnknown
-from raftkv.client.internal import call_leader, run_on_store
+from raftkv.client.internal import call_leader, read_from_leader, run_on_store
 from raftkv.client.keys.transactions import Absent, Delete, Put
 from raftkv.client.store import RemoteStore
 from raftkv.protocol import signatures as ops
@@ -48,8 +48,11 @@ from raftkv.protocol.queue_keys import (
     split_key,
 )
 from raftkv.wire.etcd import rpc_pb2 as rpc
+from raftkv.wire.raft_pb2 import StatusReply, StatusRequest
 
 BATCH_BYTES: Final = 512 << 10
+_AMPLE_BYTES: Final = 8 * BATCH_BYTES
+"""Enough free space for a batch, and for what other programs write at the same time."""
 _PRIORITIES: Final = {b"%d" % number: number for number in range(-MAX_PRIORITY, MAX_PRIORITY + 1) if number}
 
 
@@ -115,7 +118,7 @@ class Import:
         for counter, count in counters:
             self._write_chord_counter(counter, count)
         self._write_keys(sorted(failed.values(), key=lambda job: job.created), keeps_order=True)
-        for batch in _batches(jobs):
+        for batch in self._batches_in_order(jobs):
             for independent in _without_successors(batch):
                 self._write_jobs(independent)
         self._write_keys(failed_orders)
@@ -127,7 +130,7 @@ class Import:
 
     def _write_keys(self, keys: Iterable[ExportedKey], keeps_order: bool = False) -> None:
         """With `keeps_order`, each key gets a revision of its own."""
-        for batch in _batches(keys):
+        for batch in self._batches_in_order(keys) if keeps_order else _batches(keys):
             puts = [Put(each.key, each.value, ttl=ttl) for each in batch if (ttl := _seconds_left(each)) != 0]
             self._expired += len(batch) - len(puts)
             if self._only_missing or keeps_order:
@@ -135,6 +138,15 @@ class Import:
             elif puts:
                 self._overwrite(puts)
             self._show_progress()
+
+    def _batches_in_order(self, items: Iterable[_Item]) -> Iterator[list[_Item]]:
+        """Like `_batches`, but yield single items where space is short. A store that refuses one write of a batch may
+        still accept a later, smaller one, which would then come first."""
+        for batch in _batches(items):
+            if len(batch) == 1 or _free_bytes(self._client, [item.key for item in batch]) >= _AMPLE_BYTES:
+                yield batch
+            else:
+                yield from ([item] for item in batch)
 
     def _overwrite(self, puts: list[Put]) -> None:
         batches = deque([puts])
@@ -267,6 +279,17 @@ def _seconds_left(exported: ExportedKey, margin_s: int = 0) -> int | None:
     if exported.deadline is not None:
         limits.append(math.ceil(exported.deadline - time.time()))
     return min(max(min(limits) + margin_s, 0), MAX_TTL_S) if limits else None
+
+
+def _free_bytes(client: Client, keys: list[bytes]) -> float:
+    """Return how much space the store and the quotas of these keys have left; 0 if that cannot be found out."""
+    try:
+        status = StatusReply.FromString(read_from_leader(client, "/RaftNode/Status", StatusRequest()))
+        quotas = [quota for quota in client.quotas() if any(key.startswith(quota.prefix) for key in keys)]
+    except Error:
+        return 0
+    in_store = status.quota_bytes - status.state_bytes if status.quota_bytes else math.inf
+    return min([in_store, *(quota.max_bytes - quota.size for quota in quotas)])
 
 
 def _batches(items: Iterable[_Item]) -> Iterator[list[_Item]]:

@@ -10,8 +10,10 @@ from types import SimpleNamespace
 import pytest
 
 from raftkv import Delete, NotHeld, QueueStats
-from tests.support.long_tests import slow_variants
-from tests.support.processes import wait_until
+from raftkv.cli.client import main
+from tests.support.long_tests import slow_test, slow_variants
+from tests.support.processes import Cluster, wait_until
+from tests.support.programs import run_main
 
 
 @pytest.fixture(params=["plain", "history", "backup", "history of a backup"])
@@ -271,3 +273,31 @@ def test_import_of_jobs_that_fails_midway_can_be_completed(run, client):
         client.set_quota("q/", None)
     assert run("IMPORT", stdin=lines).out == b"OK: 20 keys\n"
     assert drain(client.queue("q")) == ids
+
+
+def jobs_with_a_large_one(part):
+    """The job y fits into no store of 100 KiB."""
+    values = {"z": "1", "y": json.dumps("v" * 200_000), "x": "1"}
+    return lines_of(*({"key": f"q/{part}/{id}", "value": value} for id, value in values.items()))
+
+
+@pytest.mark.parametrize("part", [".jobs", ".failed"])
+def test_job_that_a_quota_refuses_is_not_overtaken(run, client, part):
+    lines = jobs_with_a_large_one(part)
+    client.set_quota("q/", "100KiB")
+    try:
+        assert b"1 of 3 keys are imported" in run("IMPORT", stdin=lines).out
+    finally:
+        client.set_quota("q/", None)
+    assert run("IMPORT", stdin=lines).status == 0
+    entries = sorted(client.range(prefix=f"q/{part}/"), key=lambda entry: entry.created_revision)
+    assert [entry.key[-1:] for entry in entries] == [b"z", b"y", b"x"]
+
+
+@slow_test
+def test_job_that_a_full_store_refuses_is_not_overtaken(tmp_path):
+    with Cluster(tmp_path, 1, {"MAX_STATE_BYTES": 100 << 10}, is_forked=True) as node:
+        node.start()
+        assert run_main(main, *node.addresses, "IMPORT", stdin=jobs_with_a_large_one(".jobs")).status == 1
+        with node.client() as client:
+            assert drain(client.queue("q")) == ["z"]
