@@ -14,7 +14,7 @@ from raftkv.api.native.replies import reply_with_results
 from raftkv.client.pipeline.calls import CALL, CANCELLED, GET, KEYS, PENDING, LoneCall, PendingCall
 from raftkv.client.pipeline.session import MAX_BYTES, MAX_METHODS, MIN_BYTES, ClientSession
 from raftkv.protocol import errors
-from raftkv.protocol.operations import OUTDATED, Code, Result, Status, decode_batch
+from raftkv.protocol.operations import MISSING, OUTDATED, Code, Result, Status, decode_batch
 from raftkv.raft.types import EntryKind
 from raftkv.rpc import StatusCode
 from raftkv.wire.raft_pb2 import ClientReply, ClientRequest
@@ -493,6 +493,20 @@ def test_response_from_before_a_pause_does_not_confirm_the_connection(net):
     net.submit()
     net.send()
     assert sent_codes(net) == ["probe"]
+
+
+@pytest.mark.parametrize("pause", [0, 6])
+def test_write_after_many_lone_reads_needs_a_probe_only_after_a_pause(net, pause):
+    for number in range(1000):
+        net.now += 0.01
+        lone = net.new_call(GET).as_lone()
+        assert net.session.begin_exchange(lone, net.now)
+        net.paused = pause if number == 999 else 0
+        reply = ClientReply(id=lone.request_id, found=bytes([MISSING]))
+        assert net.session.end_exchange(lone, reply.SerializeToString(), net.now) is None
+    net.submit()
+    net.send()
+    assert sent_codes(net) == ["probe" if pause else Code.SET]
 
 
 def test_connection_that_outlives_a_pause_keeps_its_session_even_if_the_probe_is_slow(net):
