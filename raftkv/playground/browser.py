@@ -1,4 +1,4 @@
-"""The session of the static page, which calls it under Pyodide (page/static.js). Arguments and results are JSON."""
+"""The session of the static page, which calls it under Pyodide (page/static.js). It exchanges only text."""
 
 from __future__ import annotations
 
@@ -14,6 +14,13 @@ class BrowserSession:
 
     def view(self, known: str) -> str:
         return json.dumps(self._session.view(**json.loads(known)))
+
+    def link(self) -> str:
+        """Return the text of a link to the present moment; empty if the run is too long."""
+        try:
+            return self._session.link()
+        except ActionError:
+            return ""
 
     def act(self, action: str) -> str:
         try:

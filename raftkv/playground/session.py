@@ -133,6 +133,10 @@ class PlaygroundSession:
             "notice": self._notice or (skipped if run.skipped else _DEPARTED if run.departs_from_lesson else ""),
         }
 
+    def link(self) -> str:
+        """Return the text of a link to the present moment. Raises ActionError if the run is too long."""
+        return encode_link(self._run.script, self._run.cluster.now_ms)
+
     def act(self, action: object) -> None:
         """Carry out an action of the page. Raises ActionError."""
         name, arguments = parse_action(action, _ACTIONS)
@@ -179,7 +183,7 @@ class PlaygroundSession:
             self._is_frozen = was_frozen
 
     def _share(self) -> None:
-        self._link = encode_link(self._run.script, self._run.cluster.now_ms)
+        self._link = self.link()
         self._is_frozen |= not self._run.is_held
 
     def _open(self, link: str) -> None:

@@ -165,21 +165,28 @@ def test_slider_moves_by_each_repeat_of_a_key(page):
     page.wait_for("raft.cluster.time === 10 && !document.getElementById('notice').textContent")
 
 
-def test_reload_keeps_what_was_done_after_opening_a_link(new_page):
+def reload(page):
+    page.run("window.isOld = true")
+    page.call("Page.reload")
+    page.wait_for("!window.isOld && document.body?.dataset.mode", 300)
+
+
+def test_reload_keeps_what_was_done_after_opening_a_link(page):
     teacher = Learner()
     teacher.do("restart")
-    with local_command() as address:
-        page = new_page(**LAPTOP)
-        page.open(f"{address}#run={teacher.link()}")
-        page.wait_for("document.body.dataset.mode === 'free' && !document.getElementById('notice').textContent")
-        page.run("document.getElementById('request-value').value = 'owl'")
-        click(page, "Write", ".client button")
-        wait_for_text(page, ".requests", "owl")
-        page.run("window.isOld = true")
-        page.call("Page.reload")
-        page.wait_for("!window.isOld && document.body.dataset.mode")
-        wait_for_text(page, ".requests", "owl")
-        page.open("about:blank")
+    page.run(f"location.hash = 'run={teacher.link()}'")
+    page.wait_for("document.body.dataset.mode === 'free' && !document.getElementById('notice').textContent")
+    page.run("document.getElementById('request-value').value = 'owl'")
+    click(page, "Write", ".client button")
+    page.run("raft.act({do: 'play'})")
+    page.wait_for(f"{copies('pet=owl', '.applied')} === 5")
+    page.run("raft.act({do: 'freeze'}, {do: 'share'})")
+    page.wait_for("!raft.data.downloads || location.href === document.getElementById('link').value")
+    time = page.run("raft.cluster.time")
+    reload(page)
+    page.wait_for(f"raft.cluster.time === {time} && {copies('pet=owl', '.applied')} === 5")
+    page.run("raft.act({do: 'end'})")
+    page.wait_for("!location.hash")
 
 
 def test_written_value_is_shown_as_text(page):

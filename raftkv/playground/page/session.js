@@ -67,10 +67,11 @@
 
   raft.linkTo = (run) => `${location.origin}${location.pathname}${LINK}${run}`;
 
-  const openLink = () => {
-    if (!location.hash.startsWith(LINK)) return poll();
+  const openLink = ({ newURL = location.href }) => {
+    const { hash } = new URL(newURL); // the static page may have rewritten its address since
+    if (!hash.startsWith(LINK)) return poll();
     // One character too many is enough for the session to refuse it.
-    raft.act({ do: "open", link: location.hash.slice(LINK.length, LINK.length + raft.data.link_max + 1) });
+    raft.act({ do: "open", link: hash.slice(LINK.length, LINK.length + raft.data.link_max + 1) });
     // A server's session outlives a reload, which must not open the link again. On the static page, only the link does.
     if (!raft.data.downloads) history.replaceState(null, "", location.pathname);
   };

@@ -41,11 +41,30 @@ raft.connect = async () => {
     return python.pyimport("raftkv.playground.browser").BrowserSession();
   };
 
+  const ADDRESS_INTERVAL_MS = 400; // browsers refuse more frequent changes
+  let actions = 0;
+  let inAddress = "";
+  let writtenAt = -Infinity;
+
+  /** The session ends with the page, so the address links to the run. Browsers list each address in their history, so mere passing of time does not change it. */
+  const updateAddress = (session, { time, playground }) => {
+    const state = JSON.stringify([actions, playground.requests, raft.cluster.events.at(-1)?.number, playground.rate ? null : time]);
+    if (state === inAddress || playground.is_replaying || performance.now() - writtenAt < ADDRESS_INTERVAL_MS) return;
+    [inAddress, writtenAt] = [state, performance.now()];
+    if (document.body.dataset.mode === "home") return history.replaceState(null, "", location.pathname);
+    const link = session.link();
+    if (link) history.replaceState(null, "", raft.linkTo(link));
+  };
+
   try {
     const session = await Promise.race([start(), failure]);
+    raft.on("received", (moment) => updateAddress(session, moment));
     return {
       view: (known) => JSON.parse(session.view(JSON.stringify(known))),
-      act: (action) => JSON.parse(session.act(JSON.stringify(action))),
+      act: (action) => {
+        actions++;
+        return JSON.parse(session.act(JSON.stringify(action)));
+      },
       explain: (error) => {
         reportError(error);
         return "The playground has failed. Reload the page.";
