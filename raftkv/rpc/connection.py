@@ -217,7 +217,10 @@ class ServerConnection(Http2Connection):
 
     @property
     def has_calls(self) -> bool:
-        return bool(self.http2.streams) or self._is_responding or self._is_paused
+        """Whether the client waits for the server. If not, the connection may be closed to make room for another.
+        A half-closed connection does not count: most are from clients that have given up, and they would pile up in
+        an outage."""
+        return bool(self.http2.streams) or ((self._is_responding or self._is_paused) and not self._is_half_closed)
 
     @property
     def speaks_http2(self) -> bool:

@@ -327,6 +327,32 @@ def test_client_of_http_1_that_waits_for_a_response_is_not_idle(rpc: Serving, mo
         assert client.read(6) == b"answer"
 
 
+@pytest.mark.parametrize("cause", ["limit", "silence"])
+def test_half_closed_connection_of_http_1_does_not_keep_its_place(
+    rpc: Serving, monkeypatch: pytest.MonkeyPatch, cause: str
+) -> None:
+    half_closed, closed = threading.Event(), threading.Event()
+
+    class HalfOpen(Busy):
+        def half_closed(self) -> None:
+            half_closed.set()
+
+        def closed(self) -> None:
+            closed.set()
+
+    monkeypatch.setattr(rpc.server, "speak_http1", HalfOpen)
+    monkeypatch.setattr(rpc.server, "_max_connections", 1)
+    with rpc.connect_silently() as client:
+        client.say(b"GET / HTTP/1.1\r\n\r\n")
+    assert half_closed.wait(10)
+    if cause == "limit":
+        with rpc.connect() as another:
+            another.hear_now()
+    else:
+        rpc.skip_long_silence()
+    assert closed.wait(10)
+
+
 def test_shutdown_accepts_calls_in_transit_and_names_the_last_one(
     rpc: Serving, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -73,6 +73,13 @@ def test_member_checks_the_name_of_the_server(site):
     assert site.call(site.member(site.authority.issue("node"))).details == "the server's certificate is not accepted"
 
 
+def test_member_checks_the_name_and_not_the_address_that_it_stands_for(site):
+    own = site.authority.issue("node", ("127.0.0.1",))
+    site.serve(own)
+    site.address = site.address.replace("127.0.0.1", "localhost")
+    assert site.call(site.member(own)).details == "the server's certificate is not accepted"
+
+
 def test_member_does_not_take_a_user_for_a_server(site):
     """grpcio would accept the common name of a certificate without other names."""
     user = site.authority.issue("localhost", ())
