@@ -1,0 +1,1 @@
+"""What ordering keys cost: `python -m benchmarks.ordering`."""
