@@ -44,6 +44,7 @@ def test_queues_counts_the_jobs_in_each_state(say, values, client, mail):
     assert row.pop("oldest_age") >= 1
     assert [job["held"] for job in row.pop("holds")] == [row.pop("longest_hold")]
     no_trouble = {"reserved": 0, "expired": 0, "retried": 0, "most_attempts": 0, "most_attempted": ""}
+    assert not row.pop("is_paused")
     assert row == {"name": "mail", "waiting": 2, "running": 1, "delayed": 0, "failed": 3, **no_trouble}
     assert say("QUEUES none") == "none waiting 0 running 0 delayed 0 failed 0\n"
 
@@ -97,7 +98,7 @@ def test_failed_says_why_only_at_a_terminal(node, say, values, client, mail, tmp
     mail.work(fail, stop=stop)
     assert say("FAILED mail") == "a a\nb b\nc c\nz value\n"
     [jobs] = values("FAILED mail")
-    assert [*jobs[-1]] == [*Entry._fields]
+    assert [*jobs[-1]] == [*Entry._fields, "failure"]
     command = [sys.executable, str(ROOT / "client.py"), *node.addresses, "FAILED", "mail"]
     with Terminal(command, {}, str(tmp_path)) as terminal:
         assert terminal.wait() == 0

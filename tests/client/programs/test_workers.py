@@ -147,9 +147,10 @@ def test_result_of_a_job_is_found_by_its_id(place, client):
     sums = client.queue("sums", max_attempts=1)
     for value, expected in ([], ("done", 0)), (7, ("failed", "'int' object is not iterable")):
         id = sums.put(value)
-        assert program["status"](client, id) == ("pending", None)
+        assert program["status"](client, id) == ("waiting", None)
         sums.work(handle, stop=(stop := threading.Event()))
         assert program["status"](client, id) == expected
+    assert program["status"](client, "other") == ("unknown", None)
 
 
 def test_job_that_failed_without_a_message_or_a_record_is_reported_as_failed(place, client):

@@ -442,8 +442,10 @@ def test_user_needs_the_rights_to_the_keys_of_a_queue_and_sees_no_other_queue(tm
         with Client(nodes.addresses, 30, user="ann", password="a") as ann:
             own, other = ann.queue("own"), ann.queue("other")
             own.put("first"), own.put("second")
-            with own.take(30), ann.lock("own"), ann.semaphore("own", 2):
-                assert [*ann.queues()] == [b"own"]
+            with own.take(30):
+                for lock in ann.lock("own"), ann.semaphore("own", 2):
+                    with lock:
+                        assert [*ann.queues()] == [b"own"]
             for call in (lambda: other.put(1), lambda: other.take(0), other.stats, ann.lock("other").acquire):
                 with pytest.raises(NotApplied) as refusal:
                     call()
