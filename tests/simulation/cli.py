@@ -104,6 +104,7 @@ def _special_seeds() -> str:
         (plan.SMALL_MACHINES_FROM, plan.SMALL_MACHINES_EVERY, "changing limits, and other effects of small machines"),
         (plan.WRONG_MTU_FROM, plan.WRONG_MTU_EVERY, "links that lose large packets"),
         (plan.FIREWALLS_FROM, plan.FIREWALLS_EVERY, "firewalls that block connections to a member"),
+        (plan.DELETIONS_FROM, 1, "directories that are deleted under a process (some of these seeds)"),
     ]
     lines = (f"  --first {first:<4} --every {every:<2}  {what}" for first, every, what in rows)
     return "\n".join(["what only some seeds have:", *lines])

@@ -13,12 +13,12 @@ from dataclasses import dataclass, field
 from tests.simulation import founding
 from tests.simulation.calls import READ_INDEX, WITH_LOCK, WITHOUT_LOCK
 from tests.simulation.disk import Boundary
-from tests.simulation.plan import FIREWALLS_FROM, WRONG_MTU_FROM, Fault
+from tests.simulation.plan import DELETIONS_FROM, FIREWALLS_FROM, WRONG_MTU_FROM, Fault
 from tests.simulation.simulation import Report
 
 ENOUGH_SEEDS = 1_000
 """From so many runs on, every kind of fault must have happened."""
-_FIRST_SEEDS = {Fault.WRONG_MTU: WRONG_MTU_FROM, Fault.FIREWALL: FIREWALLS_FROM}
+_FIRST_SEEDS = {Fault.WRONG_MTU: WRONG_MTU_FROM, Fault.FIREWALL: FIREWALLS_FROM, Fault.DELETION: DELETIONS_FROM}
 
 _TABLES = (
     "elections",

@@ -14,7 +14,7 @@ from raftkv.replica.replica import Replica
 from raftkv.state.machine import StateMachine
 from tests.linearizability.checker import check
 from tests.simulation.clients import Client
-from tests.simulation.plan import EXTRA_ROUNDS_BELOW, FIREWALLS_FROM, WRONG_MTU_FROM, Fault, draw
+from tests.simulation.plan import DELETIONS_FROM, EXTRA_ROUNDS_BELOW, FIREWALLS_FROM, WRONG_MTU_FROM, Fault, draw
 from tests.simulation.simulation import Report, Simulation, simulate
 from tests.simulation.summary import EXPECTED, replay_command, summarize
 from tests.support.long_tests import LONG, long_test, slow_test, slow_variants
@@ -209,7 +209,10 @@ def test_an_undecided_history_is_a_failure(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 def test_plans_cover_all_options() -> None:
-    plans = [draw(seed) for seed in (*range(300), WRONG_MTU_FROM, FIREWALLS_FROM)]
+    plans = [
+        draw(seed)
+        for seed in (*range(300), WRONG_MTU_FROM, FIREWALLS_FROM, *range(DELETIONS_FROM, DELETIONS_FROM + 30))
+    ]
     assert {plan.founders for plan in plans} == {1, 2, 3, 5, 7}
     assert {len(plan.members) - plan.founders for plan in plans} == {0, 1, 2, 3}
     assert {plan.drift_violated for plan in plans} == {True, False}
