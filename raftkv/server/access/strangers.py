@@ -91,7 +91,7 @@ class Strangers:
             return ""
         return (
             f"{source.host.strip('[]')} is not in a trusted network: add it to TRUSTED_NETWORKS on the nodes, or let "
-            "the client log in as a user or present a certificate"
+            "the client present a certificate, or log in while authentication is on"
         )
 
     def refuse_client(self, source: Source, reason: str) -> RpcError:

@@ -95,6 +95,13 @@ def test_stranger_is_refused_by_every_route_but_the_login_and_the_health_checks(
     assert [fetch(closed, path)[0] for path in PROBES] == [200] * len(PROBES)
 
 
+def test_doctor_of_a_stranger_reports_the_refusal_and_no_outage(closed, capsys):
+    assert main([closed.addresses[1], "DOCTOR"]) == 1
+    report = capsys.readouterr().out
+    assert f"do not accept each other: {closed.addresses[1]} ({UNTRUSTED}" in report
+    assert "firewall" not in report
+
+
 def test_members_address_is_trusted_whatever_the_setting_says(closed):
     assert fetch(closed, "/metrics", source="127.0.0.2")[0] == 200
     assert fetch(closed, "/v3/cluster/member/list", "POST", "127.0.0.2")[0] == 200
@@ -206,6 +213,8 @@ class Secured:
         self.settings = {"TLS_CERT": node.cert, "TLS_KEY": node.key, "TLS_CA": authority.ca, "BCRYPT_COST": 4}
         self.ca = authority.ca
         self.certificate = {"cert": root.cert, "key": root.key}
+        alice = authority.issue("alice", names=())
+        self.no_user = {"cert": alice.cert, "key": alice.key}
         [self.address] = free_addresses(1)
 
     def node(self, *others, **settings):
@@ -245,6 +254,18 @@ def test_certificate_is_needed_for_as_long_as_authentication_is_off(secured):
             with pytest.raises(NotApplied, match=NO_CERTIFICATE):
                 by_password.get("k")
         assert root.get("k") == b"v"
+
+
+@slow_test
+@pytest.mark.builtin_transport
+def test_running_client_whose_certificate_names_no_user_is_told_so_after_auth_on(secured):
+    with secured.node(), secured.client(**secured.certificate) as root, secured.client(2, **secured.no_user) as alice:
+        alice.set("k", "v")
+        root.users.add("root", "secret")
+        root.users.enable()
+        with pytest.raises(NotApplied, match="who is no user") as refused:
+            alice.get("k")
+        assert "no member responds" not in str(refused.value)
 
 
 @pytest.mark.builtin_transport
