@@ -133,6 +133,11 @@ def _read(path: Path) -> dict[str, str]:
     try:
         lines = list(read_lines(BytesIO(read_limited(path, SMALL_FILE_BYTES))))
         for number, line in enumerate(lines, 1):
+            if "\0" in line:
+                raise ConfigError(
+                    f"line {number} is in UTF-16, unlike the file's beginning, as after PowerShell's >>: delete the "
+                    "appended text, and add it in an editor"
+                )
             if has_foreign_bytes(re.sub(r"(^|\s)[#;].*", "", line)):  # comments may have any bytes
                 raise ConfigError(f"line {number} is not in UTF-8: save the file in that encoding")
         # The added line shifts the line numbers in the parser's errors by one.

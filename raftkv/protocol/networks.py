@@ -33,6 +33,8 @@ def _parse_network(word: str) -> Network:
     # In 203.0.113.7/2, a digit is probably missing. Rounding it down would trust a quarter of the internet.
     if int(ip_address(word.partition("/")[0])) != int(network.network_address):
         raise AddressError(f"{word!r} is not the start of its range: write {network}, or the address alone")
+    if network.network_address.is_unspecified and network.num_addresses == 1:
+        raise AddressError(f"{word!r} is the address of no caller: write * to trust all addresses")
     return network
 
 

@@ -180,6 +180,13 @@ def test_setting_in_a_legacy_encoding_is_refused_by_its_line(config_file):
         load_config(config_file)
 
 
+@pytest.mark.parametrize("last_line", [b"", b"# without a line end"])
+def test_setting_that_powershell_has_appended_in_utf16_is_refused_by_its_line(config_file, last_line):
+    config_file.write_bytes(b"[DEFAULT]\r\n" + last_line + "LEASES = off\r\n".encode("utf-16-le"))
+    with pytest.raises(ConfigError, match="line 2 is in UTF-16, unlike the file's beginning"):
+        load_config(config_file)
+
+
 def test_damaged_utf16_is_refused(config_file):
     config_file.write_bytes("[DEFAULT]\n".encode("utf-16") + b"x")
     with pytest.raises(ConfigError, match="is damaged, or not text: it begins like text in UTF-16"):

@@ -31,6 +31,8 @@ def test_star_has_all_addresses():
     ("setting", "message"),
     [
         ("kv.example.com", "is not an IP address, a range such as 203.0.113.0/24, or one of loopback, private, *"),
+        ("0.0.0.0", "is the address of no caller: write * to trust all addresses"),
+        ("::", "is the address of no caller"),
         ("10.0.0.0/33", "is not an IP address"),
         ("10.0.0.1:2379", "is not an IP address"),
         ("203.0.113.7/2", "is not the start of its range: write 192.0.0.0/2, or the address alone"),
