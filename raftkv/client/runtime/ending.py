@@ -30,6 +30,12 @@ def is_ending() -> bool:
     return False
 
 
+def is_successful_exit() -> bool:
+    """Whether the caller runs because of a `sys.exit()` that reports success, and that no interrupt has caused."""
+    error = sys.exc_info()[1]
+    return isinstance(error, SystemExit) and not error.code and error.__context__ is None
+
+
 def _may_be_cancelled() -> bool:
     """Whether the current task may have been cancelled.
 

@@ -153,6 +153,8 @@ def run(addresses, program):
         "client = load()",
         "load()",
         "client = load(); sys.exit()",
+        "with load(): sys.exit(0)",
+        "client = load()\ntry: sys.exit()\nfinally: client.close()",
         "multiprocessing.get_context('fork').Process(target=load).start()",
     ],
 )
