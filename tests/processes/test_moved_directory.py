@@ -219,8 +219,12 @@ def test_deleted_directory_is_reported_and_its_keys_can_be_exported(make_cluster
 
 
 def delete_directories(*nodes):
-    for node in nodes:
-        shutil.rmtree(node.data_dir)
+    def are_gone():
+        for node in nodes:
+            shutil.rmtree(node.data_dir, ignore_errors=True)  # the node may create a file meanwhile
+        return not any(node.data_dir.exists() for node in nodes)
+
+    wait_until(are_gone, "the directories are deleted")
     wait_until(lambda: all("its writes are no longer durable" in node.log for node in nodes), "the nodes notice")
 
 
