@@ -42,6 +42,8 @@ def backup(
         raise UsageError("--keep and --metrics need a path: with --stdout, another program stores the backup")
     if stdout == (path is not None):
         raise UsageError("expected BACKUP path, or BACKUP --stdout")
+    if path in (b"-", b"/dev/stdout"):
+        raise UsageError("to write the backup to standard output, give --stdout in place of the path")
     return _to_stdout(client) if path is None else _to_file(client, path, keep, metrics)
 
 
@@ -73,10 +75,10 @@ def _check_output_is_exclusive() -> None:
     if errors is not None and output.st_ino and os.path.samestat(output, errors):
         raise UsageError(
             "stderr goes to the same place as --stdout, so messages would damage the backup: redirect it elsewhere, "
-            "as in `> FILE 2> LOG`; no backup was made"
+            "as in `> FILE 2> LOG`"
         )
     if stat.S_ISREG(output.st_mode) and output.st_size:
-        raise UsageError("the file for --stdout is not empty: write a new one, with > and not >>; no backup was made")
+        raise UsageError("the file for --stdout is not empty: write a new one, with > and not >>")
 
 
 def _file_of(stream: TextIO | None) -> os.stat_result | None:

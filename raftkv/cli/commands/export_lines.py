@@ -61,7 +61,7 @@ def parse_lines(source: BinaryIO, progress: Callable[[int], None]) -> dict[bytes
     for number, line in enumerate(read_lines(source, lambda text: text.lstrip()[:1] in ("", "{")), 1):
         progress(number)
         if has_foreign_bytes(line):
-            raise UsageError(f"line {number} is not JSON in UTF-8")
+            raise _not_json(number)
         try:
             if len(line) > _SHORT_LINE and not _is_mostly_strings(line):
                 raise ValueError("it has too many values for a line of EXPORT")
@@ -69,10 +69,15 @@ def parse_lines(source: BinaryIO, progress: Callable[[int], None]) -> dict[bytes
                 exported = _key_of(json.loads(line))
                 keys[exported.key] = exported
         except (json.JSONDecodeError, RecursionError):
-            raise UsageError(f"line {number} is not JSON in UTF-8") from None
+            raise _not_json(number) from None
         except ValueError as error:
             raise UsageError(f"line {number}: {error}") from None
     return keys
+
+
+def _not_json(number: int) -> UsageError:
+    advice = ": give the output of EXPORT, and convert a backup with EXPORT --backup" if number == 1 else ""
+    return UsageError(f"line {number} is not JSON in UTF-8{advice}")
 
 
 def _is_mostly_strings(line: str) -> bool:

@@ -39,7 +39,7 @@ _NOT_WAITING: Final = ("STATUS", "TOP", "DOCTOR", "HELP", "EXIT")
 """Commands that need no leader."""
 _WITH_PROGRESS: Final = ("BACKUP", "DELPREFIX", "DISCARD", "IMPORT", "RETRY")
 """Commands that show their own progress before they respond."""
-_WRITES_DATA: Final = re.compile(r"\s*(EXPORT\b|BACKUP\s.*--stdout)", re.IGNORECASE)
+_WRITES_DATA: Final = re.compile(r"\s*(EXPORT\b|BACKUP\s(.*--stdout|\s*(-|/dev/stdout)\s*$))", re.IGNORECASE)
 """Matches a command whose output the user saves as data. It lets the errors go to stderr even if the line cannot be
 parsed."""
 _INTERRUPTED_S: Final = 1.0
@@ -253,7 +253,7 @@ class Shell:
         printer = self._printer
         has_program = request is not None and request.options.get("program")
         self.status = status_of(error) if has_program else 1
-        is_data = request.command.name == "EXPORT" if request else _WRITES_DATA.match(line)
+        is_data = (request is not None and request.command.name == "EXPORT") or _WRITES_DATA.match(line)
         if (has_program or is_data) and isinstance(printer, TextPrinter) and sys.stderr is not None:
             printer = TextPrinter(sys.stderr)  # standard output belongs to the program, or is saved as data
         printer.error(error)

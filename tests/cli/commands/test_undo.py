@@ -20,6 +20,7 @@ import pytest
 from raftkv import Delete
 from raftkv.cli.client import main
 from raftkv.cli.commands import backups
+from raftkv.cli.program import Failed
 from raftkv.cli.restore import read_backup
 from raftkv.client import backup_file
 from raftkv.state.machine import StateMachine
@@ -192,12 +193,29 @@ def test_library_logs_the_revision(run, client, caplog, count, level):
         ("BACKUP --stdout --keep 2", b"need a path"),
         ("BACKUP --stdout file", b"or BACKUP --stdout"),
         ("BACKUP --stdout two words", b"expected BACKUP"),
+        ("BACKUP -", b"give --stdout"),
+        ("BACKUP /dev/stdout", b"give --stdout"),
     ],
 )
 def test_error_is_one_line_and_not_among_the_data(run, line, advice):
     done = run("-c", line)
     assert (done.status, done.out, done.errors.count(b"\n")) == (1, b"", 1)
     assert advice in done.errors
+
+
+def test_import_of_a_backup_says_how_to_convert_it(run, client, tmp_path):
+    client.backup(tmp_path / "backup")
+    done = run("IMPORT", tmp_path / "backup")
+    assert done.status == 1
+    assert b"EXPORT --backup" in done.out
+
+
+def test_wrong_file_is_refused_before_it_is_read(tmp_path):
+    (tmp_path / "video").write_bytes(bytes(100_000))
+    steps = []
+    with pytest.raises(Failed, match="this is not a snapshot"):
+        read_backup(str(tmp_path / "video"), lambda *step: steps.append(step))
+    assert steps == []
 
 
 def test_prefix_of_a_plain_export_may_begin_with_dashes(say):
