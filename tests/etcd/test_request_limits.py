@@ -148,7 +148,9 @@ def test_library_gets_definite_refusals_and_can_use_long_keys_that_are_stored(cl
     with Calls(cluster.addresses[0]) as calls, client.watch("other") as other:
         for refused in (
             lambda: client.users.add("u", "p" * 73),
+            lambda: client.users.add("u", "p" * 3 * MIB),
             lambda: client.users.add(long, "p"),
+            lambda: client.users.add("u" * 3 * MIB, "p"),
             lambda: client.users.add_role(long),
             lambda: client.lock(long).acquire(),
             lambda: client.semaphore(long, 2).acquire(),
@@ -160,6 +162,8 @@ def test_library_gets_definite_refusals_and_can_use_long_keys_that_are_stored(cl
         ):
             with pytest.raises(NotApplied, match=r"bytes|larger than max"):
                 refused()
+        with pytest.raises(NotApplied, match="watch a shorter prefix"):
+            client.watch(prefix=long).next(30)
         calls.KV.Put(key=long.encode())
         with client.watch(long) as watch:
             calls.KV.Put(key=long.encode(), value=b"new")

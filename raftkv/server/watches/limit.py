@@ -42,7 +42,8 @@ class WatchLimit:
         """Count a watch of this range until `release`, or return the reason for its refusal."""
         size = max(len(start), len(end))
         if size > self._max_key_bytes and (end or self._find(start) is None):
-            return f"the key has {size} bytes; at most {self._max_key_bytes} are allowed in a watch: watch a prefix"
+            advice = "watch a shorter prefix"
+            return f"the key has {size} bytes; at most {self._max_key_bytes} are allowed in a watch: {advice}"
         weight = _weight(start, end)
         has_capacity = self.used + weight <= self.max_watches
         has_share = account.watches + weight <= self._share or not account.is_limited
