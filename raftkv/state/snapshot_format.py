@@ -226,7 +226,7 @@ def decode(source: SnapshotContent) -> tuple[SnapshotMeta, FrozenState]:
 
 def _read_frames(source: SnapshotContent) -> Iterator[tuple[int, int, bytes]]:
     """Yield (kind, offset, body) of each frame, after checking it and its place in the order."""
-    check_start(source)
+    _check_start(source)
     offset = _START_BYTES
     last_kind = 0
     while offset < source.size:
@@ -301,8 +301,7 @@ def key_sizes(source: SnapshotContent) -> Iterator[tuple[bytes, int]]:
             return
 
 
-def check_start(source: SnapshotContent) -> None:
-    """Check from the first bytes alone that this is a snapshot in a known format."""
+def _check_start(source: SnapshotContent) -> None:
     data = source.read(0, _START_BYTES)
     start = data[: _START.size]
     checksum = data[_START.size :]

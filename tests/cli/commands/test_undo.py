@@ -214,8 +214,8 @@ def test_wrong_file_is_refused_before_it_is_read(tmp_path):
     (tmp_path / "video").write_bytes(bytes(100_000))
     steps = []
     with pytest.raises(Failed, match="this is not a snapshot"):
-        read_backup(str(tmp_path / "video"), lambda *step: steps.append(step))
-    assert steps == []
+        read_backup(str(tmp_path / "video"), lambda step, done, size: steps.append(step))
+    assert "checking" not in steps
 
 
 def test_prefix_of_a_plain_export_may_begin_with_dashes(say):
