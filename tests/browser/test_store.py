@@ -308,6 +308,8 @@ def test_queues_show_their_jobs_by_state_and_odd_names_stay_text(visit, client):
         assert first[6].endswith(f" by {socket.gethostname()}, process {os.getpid()}")
         page.wait_for(f"parseInt({rows}[0][5]) >= 2")
     page.wait_for(f"{rows}[0][2] === '0'")
+    mail.pause()
+    page.wait_for(f"{rows}[0][0].endsWith(' (paused)')")
     assert page.run("document.querySelectorAll('main :is(img, b, script)').length") == 0
     for number in range(20):
         client.queue(f"z{number:02}").put(1)

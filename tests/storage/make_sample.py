@@ -115,6 +115,11 @@ def coordinate(client, name):
     queue.take().release()
     client.queue(f"{name}/urgent").put("job", priority=5, expires=10**9)
     client.queue_group([f"{name}/empty", f"{name}/urgent"]).take().release()
+    ordered = client.queue(f"{name}/ordered")
+    client.transaction(then=[ordered.putting(id, id=id, ordering_key="anna") for id in ("failed", "z", "y")])
+    ordered.put("x", id="x", ordering_key="anna")
+    ordered.take().fail("a reason")
+    ordered.pause()
 
 
 def write_together(addresses):

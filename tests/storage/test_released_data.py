@@ -7,7 +7,8 @@ with padded segments, a commit mark, and votes that are bound to directories. `s
 times of leases (version 6 of the log, format 4 of snapshots) and the members' names. `machine-8` is the first with the
 operations of times to live, locks and queues, and the times of revisions. `machine-9` is the first with deadlines and
 quotas (version 7 of the log, format 5 of snapshots). `machine-10` is the first with the settings of the wall clocks
-(format 6 of snapshots). `identities` has the file `identity` of node 1 of `log-5` with each optional field.
+(format 6 of snapshots). `machine-11` is the first with ordering keys and pauses.
+`identities` has the file `identity` of node 1 of `log-5` with each optional field.
 `recovery` has that node in the middle of `raftkv recover --replaces-original`, with ancestors in identity and snapshot.
 
 The other samples are single directories of versions before the first release:
@@ -38,6 +39,7 @@ from raftkv.raft.types import NOT_CAUGHT_UP, Config, Configuration, Entry, Entry
 from raftkv.replica.replica import Replica
 from raftkv.replica.saving import load_snapshot
 from raftkv.replica.snapshots import SnapshotPolicy
+from raftkv.server.observation.job_list import describe_failed_job, first_jobs
 from raftkv.server.states import Admission, State
 from raftkv.state.entries import decode_writes
 from raftkv.state.machine import StateMachine
@@ -215,6 +217,22 @@ def test_sample_of_state_machine_10_has_the_setting_of_the_wall_clocks(tmp_path)
         _, state = decode(file)
     [setting] = state.clock.settings
     assert (state.cluster_version, abs(setting.origin_ms - state.clock.origin_ms) < 1000) == (10, True)
+
+
+def test_sample_of_state_machine_11_has_orders_and_pauses(tmp_path):
+    unpack(SAMPLES / "machine-11/data.tar.xz", tmp_path)
+    restored = StateMachine()
+    with closing(SnapshotFile.open(OS_DISK, str(tmp_path / "backup.raftkv"))) as file:
+        restored.restore(decode(file)[1])
+    with closing(Storage(tmp_path / "n1", member_id=1, members=read_identity(tmp_path / "n1").members)) as storage:
+        entries = storage.entries(storage.first_index(), storage.last_index(), 1 << 30)
+        replayed = machine_of(storage, storage.last_index())
+    batches = [decode_writes(entry)[3] for entry in entries if entry.kind in (EntryKind.BATCH, EntryKind.CHECKED)]
+    assert set(b"".join(batches)) >= {Code.PUT_ORDERED_JOB, Code.PAUSE_QUEUE}
+    for machine, name in (restored, b"before/ordered"), (replayed, b"after/ordered"):
+        jobs = [(job.id, job.is_blocked) for job in first_jobs(machine, name, 10, 0)]
+        assert (name in machine.jobs.paused, jobs) == (True, [(b"z", False), (b"y", True), (b"x", True)])
+        assert describe_failed_job(machine, name, b"failed").ordering_key == b"anna"
 
 
 # ---- before the first release ----------------------------------------------------------------------------------------

@@ -1,5 +1,6 @@
 """The metrics of queues."""
 
+import re
 from types import SimpleNamespace
 from urllib.request import urlopen
 from weakref import WeakSet
@@ -94,6 +95,17 @@ def test_with_users_only_the_monitoring_port_names_the_queues(users, name):
             queue.put("x", delay=delay)
         assert f'raftkv_queue_jobs{{queue="{name}",state="waiting"}} 2\n' in scrape(cluster.addresses[0])
         assert 'raftkv_queue_jobs{queue="mail",state="delayed"} 1\n' in scrape(monitoring)
+
+
+def test_paused_queue_has_a_label_at_once_and_no_overdue_job():
+    with RaftCluster(1) as cluster:
+        client = cluster.client()
+        client.queue("mail").put("x")
+        for name in "mail", "empty":
+            client.queue(name).pause()
+        page = scrape(cluster.addresses[0])
+    for line in 'paused{queue="mail"} 1', 'paused{queue="empty"} 1', 'oldest_age_seconds{queue="mail"} 0':
+        assert re.search(rf"^raftkv_queue_{re.escape(line)}(\.0)?$", page, re.MULTILINE)
 
 
 def test_scrape_keeps_only_the_queues_that_it_may_name():

@@ -50,6 +50,22 @@ def test_consumer_leaves_most_tasks_with_a_countdown_in_the_queue(app, connectio
     assert [message.delivery_info["redelivered"] for message in got] == [False] * 3
 
 
+@slow_test
+def test_consumer_gets_no_task_during_a_pause(connection, client, prefix):
+    paused, other, received = Queue("paused"), Queue("other"), []
+    jobs(client, prefix, "paused").pause()
+    for queue in paused, other, other:
+        connection.Producer().publish(queue.name, routing_key=queue.name, declare=[queue])
+    with connection.Consumer([paused, other], callbacks=[lambda body, message: (received.append(body), message.ack())]):
+        while len(received) < 2:
+            connection.drain_events(timeout=30)
+        assert jobs(client, prefix, "paused").stats().waiting == 1
+        jobs(client, prefix, "paused").resume()
+        while len(received) < 3:
+            connection.drain_events(timeout=30)
+    assert received == ["other", "other", "paused"]
+
+
 def test_delay_raises_celerys_error_if_there_is_no_cluster(prefix):
     with make_app(f"raftkv://{free_addresses(1)[0]}?timeout=0.1", prefix) as app:
         app.conf.broker_connection_timeout = 0.1
