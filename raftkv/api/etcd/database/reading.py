@@ -19,8 +19,9 @@ from raftkv.api.etcd.database.bolt_file import Database
 from raftkv.api.etcd.database.deadlines import read_deadlines
 from raftkv.api.etcd.database.quotas import read_quotas
 from raftkv.protocol.operations import MAX_TTL_S
+from raftkv.protocol.queue_keys import CONTROL
 from raftkv.protocol.revisions import from_etcd, to_etcd
-from raftkv.protocol.versions import CORRECTIONS_VERSION, DEADLINES_VERSION, QUOTAS_VERSION
+from raftkv.protocol.versions import CORRECTIONS_VERSION, DEADLINES_VERSION, ORDER_VERSION, QUOTAS_VERSION
 from raftkv.state.copy_on_write_dict import SLOT_SHIFT, ShardedDict
 from raftkv.state.etcd.leases import LeaseRecord
 from raftkv.state.history import NOTHING_COMPACTED, History
@@ -103,6 +104,8 @@ def read_database(file: SnapshotContent, settings: TermSettings, token_key: byte
         state = replace(state, cluster_version=QUOTAS_VERSION, has_renewals=True, quotas=quotas)
     if state.clock.settings:
         state = replace(state, cluster_version=CORRECTIONS_VERSION)
+    if any(CONTROL in key for key in records):  # else workers could ignore them until the leader has raised the version
+        state = replace(state, cluster_version=ORDER_VERSION, has_renewals=True)
     return Converted(state, warnings)
 
 
