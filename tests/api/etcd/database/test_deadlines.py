@@ -1,4 +1,4 @@
-"""Deadlines in a snapshot of etcd's format."""
+"""Deadlines, orders and pauses in a snapshot of etcd's format."""
 
 import lzma
 from pathlib import Path
@@ -45,6 +45,18 @@ def test_time_since_the_snapshot_counts(source, version, gap_ms, value):
     machine.enter(EntryKind.NO_OP, b"")
     machine.enter(EntryKind.SETTINGS, ClockEntry((gap_ms, gap_ms)).encode())
     assert machine.get(b"k") == value
+
+
+def test_orders_and_pauses_count_before_a_leader_has_raised_the_version():
+    machine = Workplace(11)
+    for id in b"z", b"a":
+        machine.do(Code.PUT_ORDERED_JOB, tail=id + b"anna", id_bytes=1)
+    machine.do(Code.PAUSE_QUEUE, pauses=1)
+    contents = copy_at(machine, machine.revision)
+    machine = restored(b"".join(encode_database(lambda: _buckets_of(contents))[1]))
+    assert machine.take(lease=1) is None
+    machine.do(Code.PAUSE_QUEUE)
+    assert (machine.take(lease=1)[0].id, machine.take(lease=2)) == (b"z", None)
 
 
 def test_database_that_etcd_has_served_has_leases_with_the_time_that_was_left():
