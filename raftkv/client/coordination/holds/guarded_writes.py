@@ -31,6 +31,8 @@ class Guard(Protocol):
     @property
     def waits_for_space(self) -> bool: ...
 
+    def held_bytes(self, prefix: bytes) -> int: ...
+
     def is_void(self) -> bool: ...
 
     async def pause_for_space(self, seconds: float) -> bool: ...
@@ -53,7 +55,7 @@ async def transact_guarded(
             return await store.transact_with_ttls(request, timed, None, is_void)
         except NotApplied as refusal:
             is_full = refusal.code == "RESOURCE_EXHAUSTED" and refusal._kind is FailureKind.NO_SPACE
-            if not is_full or _can_never_fit(store, request, refusal):
+            if not is_full or _can_never_fit(store, jobs, request, refusal):
                 raise
             if pause == _FIRST_PAUSE_S:
                 _LOG.warning("raftkv: a worker keeps its job, and waits for space: %s", refusal._reason)
@@ -70,12 +72,13 @@ def _is_any_void(tickets: Sequence[Guard]) -> bool:
     return any(ticket.is_void() for ticket in tickets)
 
 
-def _can_never_fit(store: RemoteStore, request: rpc.TxnRequest, refusal: NotApplied) -> bool:
-    """Whether the transaction alone is larger than the quota or the store that has refused it."""
+def _can_never_fit(store: RemoteStore, jobs: Sequence[Guard], request: rpc.TxnRequest, refusal: NotApplied) -> bool:
+    """Whether the transaction is larger than the quota or the store that has refused it. Its jobs count too, since they
+    stay stored for as long as it waits."""
     status = leader.status if (leader := store.cluster.search.leader) else None
     prefix, limit = exceeded_quota(str(refusal)) or (b"", status.quota_bytes if status else 0)
     sizes = [
         sum(len(put.key) + len(put.value) for put in puts_in(branch) if put.key.startswith(prefix))
         for branch in (request.success, request.failure)
     ]
-    return 0 < limit < max(sizes)
+    return 0 < limit < max(sizes) + sum(job.held_bytes(prefix) for job in jobs)

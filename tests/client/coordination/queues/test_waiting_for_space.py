@@ -103,6 +103,27 @@ def test_write_that_exceeds_the_quota_by_itself_fails_the_job(work, name, queue,
     assert seen.result() == [(0, 1), (1, 1)]
 
 
+def test_write_that_cannot_fit_beside_its_own_job_does_not_wait(client, name, caplog):
+    client.set_quota(f"{name}/", 500_000)
+    client.queue(name).put("x" * 400_000)
+    stop = threading.Event()
+    stop_later = threading.Timer(20, stop.set)
+    stop_later.start()
+    with client.queue(name).take(stop=stop) as job, pytest.raises(NotApplied, match="quota"):
+        job.set(f"{name}/result", bytes(400_000))
+    stop_later.cancel()
+    assert "waits for space" not in caplog.text
+
+
+def test_job_outside_the_quota_does_not_count_against_it(client, name, no_reserve, caplog):
+    client.queue(f"{name}-other").put("x" * 70_000)
+    with ThreadPoolExecutor() as threads, client.queue(f"{name}-other").take() as job:
+        write = threads.submit(job.set, f"{name}/result", RESULT)
+        await_waiting(caplog)
+        client.delete_prefix(f"{name}/filler/")
+        write.result(60)
+
+
 @slow_test
 def test_write_waits_in_a_full_store_unless_it_exceeds_the_store(tmp_path, caplog):
     with Cluster(tmp_path, 1, {"MAX_STATE_BYTES": 1 << 20}, is_forked=True) as nodes, ThreadPoolExecutor() as threads:
