@@ -176,6 +176,8 @@ def checked_addresses(addresses: str | Iterable[str]) -> tuple[list[str], dict[s
         check_type("an address", address, str)
         if is_url(address) and len(addresses) == 1:
             return parse_url(address)
+        if address.startswith(("'", '"')):  # `docker run --env-file`, for one, keeps the quotes around a value
+            raise WrongValue("an address or a URL must not begin with a quotation mark: remove the quotes around it")
         is_of_redis = address.startswith(("redis://", "rediss://"))
         # The error does not quote the address, which may contain a password.
         if is_url(address) or is_of_redis or "@" in address:
