@@ -174,6 +174,21 @@ def test_page_says_that_its_server_is_lost_and_names_the_other_members(server, n
 
 
 @slow_test
+def test_page_gives_the_latest_reason_for_the_loss_of_its_server(server, new_page):
+    page = new_page()
+    page.open(server.address)
+    page.wait_for("raft.cluster.time > 0")
+    notice = "document.getElementById('notice').textContent"
+    page.run("window.fetch = async () => new Response('{}', {status: 503}); 0")
+    page.wait_for(f"{notice}.includes('(status 503)')")
+    page.run("document.querySelector('#notice a').focus()")
+    page.run("window.fetch = () => Promise.reject(new Error('refused')); 0")
+    page.wait_for(f"{notice}.includes('(refused)')")
+    assert page.run(notice).endswith("the page of node 1, node 2, node 3.")
+    assert page.run("document.activeElement.textContent") == "node 1"
+
+
+@slow_test
 def test_page_withdraws_its_health_while_its_server_is_lost(server, new_page):
     page = new_page()
     page.open(server.address)

@@ -5,6 +5,7 @@
   const INTERVAL_MS = 250;
   const TIMEOUT_MS = 5000;
   const notice = document.getElementById("notice");
+  const reason = element("span", {});
   const login = document.getElementById("login");
   const user = document.getElementById("user");
   let last = { run: "", time: 0, event: 0 }; // of the latest response; raft.cluster forgets old events
@@ -44,13 +45,17 @@
 
   /** The page may only ask the server that sent it, but the reader can go to another member's page. */
   const showLoss = (error) => {
+    // Only the reason changes, so that a link keeps its focus. A node that shuts down first responds with a status.
+    if (reason.textContent !== error.message) reason.textContent = error.message;
     if (notice.firstChild) return;
     const others = [...cluster.members.values()].filter((member) => member.address !== location.host);
-    const links = others.map((member) => [" ", element("a", { href: `${location.protocol}//${member.address}/` }, `node ${member.id}`)]);
+    const links = others.map((member, n) => [n ? ", " : " ", element("a", { href: `${location.protocol}//${member.address}/` }, `node ${member.id}`)]);
     notice.append(
       element("strong", {}, `${location.host} does not respond. `),
-      `What you see is from ${raft.clock(last.time)}. The page keeps trying (${error.message}).`,
-      ...(links.length ? [" Or go to the page of", links.flat()] : []).flat(),
+      `What you see is from ${raft.clock(last.time)}. The page keeps trying (`,
+      reason,
+      ").",
+      ...(links.length ? [" Or go to the page of", links.flat(), "."] : []).flat(),
     );
   };
 
