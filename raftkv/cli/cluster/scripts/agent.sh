@@ -143,7 +143,10 @@ remember_former() {
         place=$(running_file "$file")
         [ ! -e "$place" ] || cp "$place" "$work/former"
     done
-    former_version=$(run_client --version 2>/dev/null | first_version) || former_version=
+    former_version=
+    if [ -e "$work/former/${services%% *}" ]; then
+        former_version=$(run_client --version 2>/dev/null | first_version) || :
+    fi
     remember_program
 }
 
