@@ -191,6 +191,10 @@ class Store:
             return True
         return admit(self, [(key, value_bytes)], reserve)
 
+    def fits_all(self, puts: list[tuple[bytes, int]]) -> bool:
+        """Like `fits`, for several keys that may come under different quotas."""
+        return admit(self, puts, 0)
+
     def require_space(self, puts: list[tuple[bytes, int]], reserve: int = 0) -> None:
         """Raise RpcError unless all these writes fit. `puts` has each key and the size of its new value."""
         left = self._limit - self.state_bytes

@@ -302,7 +302,7 @@ def offered(known, text):
 
 def test_commands_are_offered_first_and_to_help(known):
     assert offered(known, "se") == ["SET", "SETNX"]
-    assert offered(known, "help re") == ["RELEASE", "RETRY"]
+    assert offered(known, "help re") == ["RELEASE", "RESUME", "RETRY"]
     assert offered(known, "member ") == ["LIST", "ADD", "MOVE", "REMOVE"]
     assert len(offered(known, "")) == len(COMMANDS)
     assert offered(known, "nonsense ") == []

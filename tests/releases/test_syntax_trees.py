@@ -29,7 +29,7 @@ HARMLESS = {
     "state/coordination/job_index.py: JobIndex._update_job 80286f89": "no order or pause before version 11",
     "state/coordination/job_index.py: JobIndex._if_free b90ce2e8": "no order or pause before version 11",
     "state/coordination/queues.py: _encode_job 5f7775dd": "no order or pause before version 11",
-    "state/coordination/queues.py: _put 502ab3e7": "differs only with an ordering key, of version 11",
+    "state/coordination/queues.py: _put ff758419": "differs only with an ordering key, of version 11",
     "state/coordination/locks.py: lock_shared 7f4cdd16": "refuses only from LOCK_KINDS_VERSION on",
     "state/coordination/locks.py: lock cbffb71b": "refuses only from LOCK_KINDS_VERSION on",
     "state/coordination/queue_table.py: QueueIndex.free b5169e98": "no order or pause before version 11",

@@ -34,7 +34,6 @@ from raftkv.protocol.versions import DEADLINES_VERSION
 from raftkv.state.coordination.holders import check_lease, if_held, use_lease
 from raftkv.state.coordination.job_index import Orphan
 from raftkv.state.pauses import in_pieces
-from raftkv.state.quotas.admission import admit
 from raftkv.state.record import KEY_OVERHEAD_BYTES, create_revision_of, lease_of, value_of, version_of
 from raftkv.state.store import MALFORMED, NO_SPACE, NOT_DONE, Store
 
@@ -83,7 +82,7 @@ def _put(
     size = len(op.value) + (store.ttl_bytes if expires else 0)
     if ordering_key and store.quotas.all:  # unlike the older operations, this one obeys a quota on a part of the queue
         sizes = [(other, len(value) + (store.ttl_bytes if ttl else 0)) for other, value, ttl in others]
-        has_space = admit(store, [(key, size), *sizes], 0)
+        has_space = store.fits_all([(key, size), *sizes])
     else:
         for other, value, ttl in others:
             size += len(other) + len(value) + KEY_OVERHEAD_BYTES + (store.ttl_bytes if ttl else 0)

@@ -12,7 +12,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftkv.client.coordination.queues.acking import AckJob
+from raftkv.client.coordination.queues.jobs import AckJob
 from raftkv.client.coordination.queues.queue import job_put
 from raftkv.client.keys.transactions import Delete, Put, PutJob, transaction_request
 from raftkv.protocol.operations import Code, Operation, Status, encode_arguments, encode_operations

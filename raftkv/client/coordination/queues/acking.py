@@ -7,13 +7,13 @@ hold. So the transaction's status, which is all that a session remembers, still 
 from __future__ import annotations
 
 from collections.abc import Coroutine, Iterable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from raftkv.client.coordination.holds.guarded_writes import transact_guarded
+from raftkv.client.coordination.queues.jobs import AckJob, AsyncJob
 from raftkv.client.errors import NOT_DONE, NotApplied, NotHeld, WrongType, WrongValue
 from raftkv.client.keys.transactions import (
     Condition,
-    Delete,
     Guarded,
     Operation,
     Outcome,
@@ -22,27 +22,7 @@ from raftkv.client.keys.transactions import (
     with_holds,
 )
 from raftkv.client.store import RemoteStore
-from raftkv.protocol.queue_keys import JOBS, PRIORITY
 from raftkv.wire.etcd import rpc_pb2 as rpc
-
-if TYPE_CHECKING:
-    from raftkv.client.coordination.queues.jobs import AsyncJob
-
-
-class AckJob:
-    """Remove a held job from its queue. `Job.acking` creates it."""
-
-    def __init__(self, job: AsyncJob[Any]) -> None:
-        self.job = job
-
-    def operation(self) -> rpc.RequestOp:
-        job = self.job
-        key = job.queue + JOBS + job._job.id
-        # If the job was deleted while it was held, a new job may have its id. That one stays.
-        is_same = rpc.Compare(key=key, target=rpc.Compare.CREATE, result=rpc.Compare.LESS)
-        is_same.create_revision = job._ticket.revision
-        deletions = [Delete(each).operation() for each in (job._ticket.key, key, job.queue + PRIORITY + job._job.id)]
-        return rpc.RequestOp(request_txn=rpc.TxnRequest(compare=[is_same], success=deletions, failure=deletions[:1]))
 
 
 def transact(
