@@ -106,12 +106,8 @@ def test_write_that_exceeds_the_quota_by_itself_fails_the_job(work, name, queue,
 def test_write_that_cannot_fit_beside_its_own_job_does_not_wait(client, name, caplog):
     client.set_quota(f"{name}/", 500_000)
     client.queue(name).put("x" * 400_000)
-    stop = threading.Event()
-    stop_later = threading.Timer(20, stop.set)
-    stop_later.start()
-    with client.queue(name).take(stop=stop) as job, pytest.raises(NotApplied, match="quota"):
+    with client.queue(name).take() as job, pytest.raises(NotApplied, match="quota"):
         job.set(f"{name}/result", bytes(400_000))
-    stop_later.cancel()
     assert "waits for space" not in caplog.text
 
 
