@@ -106,7 +106,11 @@ def pause(client: Client, name: bytes) -> bool:
 
 
 def resume(client: Client, name: bytes) -> bool:
-    return client.queue(name).resume()
+    """Run RESUME. If the queue is not paused, this names similar ones, since the intended queue would stay paused."""
+    if not (was_paused := client.queue(name).resume()):
+        with suppress(Error):
+            _suggest_queues(client, name)
+    return was_paused
 
 
 def priority(text: str) -> int:

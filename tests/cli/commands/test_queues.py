@@ -131,6 +131,13 @@ def test_failed_suggests_a_queue_for_a_misspelt_name(run, say, client, mail, nam
     assert say(f"FAILED {name}") == ""
 
 
+def test_resume_suggests_a_queue_for_a_misspelt_name(run, mail):
+    mail.pause()
+    done = run("RESUME", "mial")
+    assert (done.out, done.errors.strip()) == (b"0\n", b"no queue with this name has jobs, but these have: mail")
+    assert mail.resume()
+
+
 def test_discard_deletes_failed_jobs_and_no_others(run, say, client, mail):
     mail.put("waits", id="waits")
     client.queue("mail/.failed").put(1, id="nested")
