@@ -9,6 +9,7 @@ from raftkv.client.arguments import Seconds, checked_name
 from raftkv.client.coordination.holds.leases import OnLost
 from raftkv.client.coordination.holds.tickets import Stop, checked_stop
 from raftkv.client.coordination.queues.jobs import AsyncJob, Job, Jobs
+from raftkv.client.coordination.queues.missing_await import CheckedJob
 from raftkv.client.coordination.queues.work_loop import WorkLoop
 from raftkv.client.errors import WrongType, WrongValue
 from raftkv.client.portal import Blocking
@@ -57,7 +58,7 @@ class AsyncConsumer(Generic[V]):
         through_outages: bool = False,
     ) -> AsyncJob[V] | None:
         """As `Queue.take`."""
-        job = AsyncJob(self._jobs, on_lost, through_outages)
+        job = CheckedJob(self._jobs, on_lost, through_outages)
         return job if await job.take(None, True, timeout, stop=checked_stop(stop)) else None
 
     async def work(
