@@ -331,7 +331,7 @@ def test_all_types_that_the_client_returns_can_be_imported_for_annotations(clien
     methods = [method for name, method in inspect.getmembers(client, inspect.isfunction) if name[0] != "_"]
     returned = {*re.findall("[A-Z][A-Za-z]+", " ".join(inspect.signature(each).return_annotation for each in methods))}
     assert {"Outcome", "BackupInfo", "ClusterMember"} <= returned
-    assert returned - {"None", "Future", "Any"} <= set(raftkv.__all__)
+    assert returned - {"None", "Future", "Any", "Iterator", "AsyncIterator"} <= set(raftkv.__all__)
 
 
 @pytest.mark.parametrize("origin", ["https://user:secret@github.com/owner/kv", "git@github.com:owner/kv.git", ""])

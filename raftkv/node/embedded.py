@@ -163,6 +163,7 @@ class RaftNode:
                 state_bytes=machine.state_bytes,
                 quota_bytes=machine.max_state_bytes,
                 version=__version__,
+                state_version=machine.cluster_version,
                 lacks_vote=self.id in found.configuration.voters and not found.has_vote,
                 awaits_init=runtime.host.awaits_init,
             )

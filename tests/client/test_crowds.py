@@ -38,7 +38,7 @@ class Members:
         self.calls = {}
 
     def call(self, address, method, request, ended, **timeouts):
-        self.calls[address] = SimpleNamespace(ended=ended, is_proxied=False, **timeouts)
+        self.calls[address] = SimpleNamespace(ended=ended, is_proxied=False, cancel=lambda: None, **timeouts)
         return self.calls[address]
 
     def search_for(self, seconds):

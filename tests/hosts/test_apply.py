@@ -142,12 +142,16 @@ def test_upgrade_is_interrupted_at_each_step(cluster):
 
 
 @only_systemd
-def test_cluster_goes_back_to_the_last_release(cluster):
-    cluster.set_up()
-    gather_wheels(cluster, release(LAST_RELEASE))
+def test_steps_of_the_manual_upgrade_the_last_release_and_refuse_the_way_back(cluster):
+    cluster.set_up(program=release(LAST_RELEASE))
+    gather_wheels(cluster, this_tree())
     with Writer(cluster.network):
+        cluster.admin.use(None)
         follow(cluster, commands("upgrading.md", "Upgrade member by member"))
-        assert are_new(cluster) == {False}
+        assert are_new(cluster) == {True}
+        processes = cluster.processes()
+        assert "1.10.0" in apply(cluster, f"--package {release(LAST_RELEASE).wheel}", status=1)
+        assert cluster.processes() == processes
 
 
 @only_systemd

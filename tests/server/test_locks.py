@@ -41,7 +41,7 @@ class Member:
     def __init__(self, machine):
         self.writes = []
         self.responses = []
-        self._machine = machine
+        self.state = machine
         kv = KV(Backend(self, self, 60.0), Sorter(machine, None), None, 100)
         leases = SimpleNamespace(grant=lambda _, caller, reply: reply(rpc.LeaseGrantResponse(ID=LEASE)))
         self.watchers = []
@@ -52,7 +52,7 @@ class Member:
         if isinstance(item, Write):
             self.writes.append(item)
         else:
-            item.caller.respond(Served(item.read(self._machine)))
+            item.caller.respond(Served(item.read(self.state)))
 
     def is_batching(self):
         return False
@@ -82,7 +82,7 @@ class Member:
         while self.writes and count:
             count -= 1
             write = self.writes.pop(0)
-            write.caller.respond(Applied(self._machine.enter(write.proposal.kind, write.proposal.payload)))
+            write.caller.respond(Applied(self.state.enter(write.proposal.kind, write.proposal.payload)))
 
     def lose_writes(self):
         """Let the writes fail, though they may have been committed."""

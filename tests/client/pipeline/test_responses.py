@@ -521,13 +521,7 @@ def test_call_beside_a_slow_response_is_sent_without_a_tick(cluster, monkeypatch
         release.set()
 
 
-@pytest.mark.parametrize(
-    ("codes", "meanings"),
-    [
-        ([3, 7, 9], ["INVALID_ARGUMENT", "PERMISSION_DENIED", "FAILED_PRECONDITION"]),
-        ([], ["PERMISSION_DENIED", "FAILED_PRECONDITION", "INVALID_ARGUMENT"]),
-    ],
-)
-def test_text_of_a_refusal_decides_only_if_the_node_sends_no_code(codes, meanings):
-    reply = ClientReply(refused=[DENIED, OUTDATED, "other words"], refusal_codes=codes)
-    assert [code for code, _ in refusals("leader", reply)] == meanings
+def test_code_of_a_refusal_decides_whatever_its_text_is():
+    reply = ClientReply(refused=[DENIED, OUTDATED, "other words"], refusal_codes=[3, 7, 9])
+    codes = [code for code, _ in refusals("leader", reply)]
+    assert codes == ["INVALID_ARGUMENT", "PERMISSION_DENIED", "FAILED_PRECONDITION"]

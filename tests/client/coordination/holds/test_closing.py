@@ -54,7 +54,7 @@ def test_take_that_notices_the_close_first_returns_its_job(client, worker, name,
     async def wait_in_vain(call, seconds):
         monkeypatch.setattr(worker._store, "wait_for", wait_for)
         await wait_for(call, seconds)
-        worker._used_renewer._is_closed = True  # the first step of `close`
+        worker._used_renewer.end_waits()  # the first step of `close`
         return False
 
     wait_for = worker._store.wait_for
