@@ -22,6 +22,7 @@ from raftkv.client.keys.transactions import (
     with_holds,
 )
 from raftkv.client.store import RemoteStore
+from raftkv.protocol.queue_keys import JOBS
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 
@@ -90,9 +91,15 @@ async def _transact_acking(
             job._ticket.may_delete_key = False
     if outcome is not None:
         return outcome
-    if len(jobs) == 1:  # of several jobs, the watches of their holds find the lost one
+    if len(jobs) == 1:  # of several jobs, the lost one is not known
         jobs[0]._ticket._lose()
-    raise NotHeld._because("lost: a job's lease has ended, or its key was deleted", NOT_DONE, "FAILED_PRECONDITION")
+    raise NotHeld._because("lost: a job's lease has ended, or the job was deleted", NOT_DONE, "FAILED_PRECONDITION")
+
+
+def _is_as_taken(job: AsyncJob[Any]) -> rpc.Compare:
+    """Return the comparison that the job has been neither deleted nor replaced. Its hold outlasts a plain deletion,
+    but the next job of its ordering key may then have run."""
+    return rpc.Compare(key=job.queue + JOBS + job._job.id, target=rpc.Compare.MOD, mod_revision=job._ticket.revision)
 
 
 async def _send(
@@ -105,9 +112,11 @@ async def _send(
 ) -> Outcome | None:
     """Send the transaction. Returns None if nothing was applied, because one of the jobs is no longer held."""
     guards, tickets = with_holds([*conditions, *jobs])
-    holds = [compare for job in jobs for compare in job._ticket.conditions()]
+    unchanged = [*map(_is_as_taken, jobs)]
+    holds = [compare for job in jobs for compare in job._ticket.conditions()] + unchanged
     while True:
         request, timed = transaction_request(guards, success, [Guarded(holds, failure)] if conditions else ())
+        request.compare.extend(unchanged)
         request.reserve = reserve
         response = await transact_guarded(store, tickets, request, timed)
         if response.succeeded:

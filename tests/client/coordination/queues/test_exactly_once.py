@@ -112,6 +112,27 @@ def test_nothing_is_applied_for_a_lost_job(client, name, queue, condition):
     assert job.lost.is_set()
 
 
+@pytest.mark.parametrize("is_put_again", [False, True])
+def test_nothing_is_applied_for_a_deleted_job(client, name, queue, is_put_again):
+    """The next job of its ordering key may have run already."""
+    key = f"effects/{name}"
+    for id in "12":
+        queue.put(id, id=id, ordering_key="anna")
+    first = queue.take()
+    client.delete(f"{name}/.jobs/1")
+    if is_put_again:
+        queue.put("new", id="1")
+    with queue.take() as second:
+        client.transaction(then=[Put(key, "second"), second.acking()])
+    with pytest.raises(NotHeld), first:
+        client.transaction(then=[Put(key, "first"), first.acking()])
+    assert client.get(key) == b"second"
+    if is_put_again:
+        with queue.take(30) as job:
+            assert job.value == "new"
+    wait_until(lambda: not client.keys(f"{name}/"), "no key of the queue is left")
+
+
 @pytest.mark.parametrize("is_applied", [False, True])
 @pytest.mark.parametrize("uses_work", [False, True])
 def test_job_is_not_acknowledged_after_an_unknown_outcome(client, name, queue, monkeypatch, is_applied, uses_work):
