@@ -8,26 +8,26 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from raftkv.client.errors import Compacted, NotApplied
 from raftkv.client.failures import FailureKind, kind_of
-from raftkv.client.keys.entries import Entry, entries_of
+from raftkv.client.keys.entries import Entry
+from raftkv.client.keys.many_keys import read_step
+from raftkv.client.store import RemoteStore
 from raftkv.protocol.key_ranges import prefix_range
 from raftkv.rpc.clock import monotonic
 from raftkv.wire.etcd.kv_pb2 import KeyValue
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest, RangeResponse
 
-if TYPE_CHECKING:
-    from raftkv.client.store import RemoteStore
-
 _PAGE_BYTES: Final = 2 << 20
 """The size at which `read_in_pages` aims. Several clients can read such pages at once from the smallest node."""
 _FIRST_PAGE_KEYS: Final = 16
 _SCANNED_KEYS: Final = 1000
-"""The most keys in a page of `Client.scan`. Large values may follow small ones, and a request cannot limit bytes."""
+"""The most keys in a page of `Client.scan`."""
 _GROWTH: Final = 4
 """The most by which the number of keys grows from one page to the next, and by which it falls after a refusal."""
+_REPLACED: Final = "the cluster was replaced while its keys were read; try again"
 
 Read = Callable[[RangeRequest], Awaitable[RangeResponse]]
 
@@ -109,7 +109,7 @@ class Pages:
             rest.revision = page.header.revision
             self._cluster_id = page.header.cluster_id
         if page.header.cluster_id != self._cluster_id:
-            raise NotApplied("the cluster was replaced while its keys were read; try again", "OUT_OF_RANGE")
+            raise NotApplied(_REPLACED, "OUT_OF_RANGE")
         self._left -= len(page.kvs)
         self.has_more = page.more and self._left > 0
         if self.has_more:
@@ -127,13 +127,47 @@ class Pages:
                     raise
                 count = max(count // _GROWTH, 1)
 
+
+class EntryScan:
+    """The entries of a range at one revision, for `Client.scan`.
+
+    A request for a range cannot limit the bytes of its response, and large values may follow small ones. So the pages
+    have only keys, and their values are read as for `get_many`, whose responses the leader limits.
+    """
+
+    def __init__(self, store: RemoteStore, request: RangeRequest) -> None:
+        request.keys_only = True
+        self._store = store
+        self._pages = Pages(store.range, request)
+        self._keys: list[KeyValue] = []
+        """The keys of the current page whose values have not been read yet."""
+        self._revision = 0
+        self._identity: object = None
+
     async def next_entries(self) -> list[Entry]:
-        """Return the next page for `Client.scan`, or an empty list at the end."""
+        """Return the next entries, or an empty list at the end."""
         try:
-            return entries_of(await self.next_page(_SCANNED_KEYS)) if self.has_more else []
+            if not self._keys and self._pages.has_more:
+                page = await self._pages.next_page(_SCANNED_KEYS)
+                self._keys = page.kvs[:]
+                self._revision = self._revision or page.header.revision
+                self._identity = self._store.cluster.search.identity
+            return await self._read_values() if self._keys else []
         except NotApplied as error:
             if error.code != "OUT_OF_RANGE":
                 raise
-            revision = self._rest.revision
-            text = f"the cluster no longer has revision {revision}, at which the scan began: begin another scan"
-            raise Compacted(revision + 1, text) from None
+            text = f"the cluster no longer has revision {self._revision}, at which the scan began: begin another scan"
+            raise Compacted(self._revision + 1, text) from None
+
+    async def _read_values(self) -> list[Entry]:
+        store = self._store
+        keys = [each.key for each in self._keys]
+        response = await read_step(store, keys, self._revision, monotonic() + store.timeout)
+        if store.cluster.search.identity is not self._identity:
+            raise NotApplied(_REPLACED, "OUT_OF_RANGE")
+        count = len(response.found)
+        done, self._keys = self._keys[:count], self._keys[count:]
+        return [
+            Entry(each.key, value, each.mod_revision, each.create_revision, each.version, each.lease)
+            for each, value in zip(done, response.values, strict=True)
+        ]

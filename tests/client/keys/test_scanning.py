@@ -1,5 +1,7 @@
 """`scan` yields any number of entries at one revision."""
 
+import tracemalloc
+from collections import Counter
 from uuid import uuid4
 
 import pytest
@@ -29,6 +31,21 @@ def test_scan_reads_bounded_pages_at_one_revision(client, prefix, monkeypatch):
     assert found == [(f"{prefix}{number:04}".encode(), b"old") for number in range(3000)]
     assert 0 < min(limits) <= max(limits) <= 1000
     assert not [*client.scan(prefix + "none")]
+
+
+def test_scan_needs_little_memory_for_large_values_after_small_ones(client, prefix):
+    large = [f"{prefix}large{number:02}" for number in range(128)]
+    for key in large:
+        client.set(key, bytes(512 << 10))
+    tracemalloc.start()
+    try:
+        sizes = Counter(len(entry.value) for entry in client.scan(prefix))
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+        client.delete_prefix(f"{prefix}large")
+    assert sizes == {3: 3000, 512 << 10: 128}
+    assert peak < 56 << 20
 
 
 def test_scan_never_continues_at_another_revision(client, prefix):
