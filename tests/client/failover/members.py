@@ -25,6 +25,7 @@ class Members:
         self.term = 1
         self.revision = 1
         self.commit_s = 0.005
+        self.state_version = STATE_VERSION
         self.changes = {}
         """Key -> the revisions at which it was written."""
 
@@ -167,7 +168,7 @@ class Member:
             reachability={},
             disk={"is_deposed": self.is_deposed},
             serves_requests=True,
-            state_version=STATE_VERSION,
+            state_version=self.cluster.state_version,
         )
 
     def _serve_call(self, stream, request):

@@ -79,12 +79,12 @@ class WorkingClient(RemoteWatcher):
         await self.write()
         KeptLease(self.client._renewer, TTL_S, partial(self.fail, "the lease is lost")).begin(1, TTL_S, clock.now())
 
-    async def write(self):
+    async def write(self, code=Code.SET):
         process = self._process
         began = process.world.now
         deadline = process.clock.monotonic() + self.client._timeout
         try:
-            await self.client._driver.finish(PendingCall(Code.SET, self.key, self.value, b"", deadline))
+            await self.client._driver.finish(PendingCall(code, self.key, self.value, b"", deadline))
         except Error as error:
             self.fail(error)
         else:

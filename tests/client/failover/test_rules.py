@@ -6,6 +6,8 @@ import pytest
 
 from raftkv.client.coordination.holds.leases import TTL_S
 from raftkv.client.discovery.race import MAX_CANDIDATES
+from raftkv.protocol.operations import Code
+from raftkv.protocol.versions import OLDEST_PEER_VERSION, ORDER_VERSION
 from tests.client.failover.members import DEPOSED_AFTER_S
 from tests.client.failover.network import BALANCED_ROUTES
 from tests.client.failover.process import simulated_process
@@ -56,6 +58,17 @@ def opened(process, method, since):
 
 
 # ---- calls -----------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("raised_after_s", [0, 0.7])
+def test_call_that_needs_a_later_version_asks_whether_the_cluster_has_it_by_now(process, raised_after_s):
+    """A new cluster first records the version of the last release, and an upgraded one keeps it for a moment."""
+    process.members.state_version = OLDEST_PEER_VERSION
+    client = connected(process, status=1, calls=1)
+    process.after(raised_after_s, setattr, process.members, "state_version", ORDER_VERSION)
+    client.start(client.write(Code.PAUSE_QUEUE))
+    process.run(2)
+    assert len(client.write_times) == 2
 
 
 @pytest.mark.parametrize("found_by_neighbour", [2, 1], ids=["new-leader", "former-leader"])
