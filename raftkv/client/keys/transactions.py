@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from itertools import chain
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 from raftkv.client.arguments import NO_END, Seconds, as_bytes, prefix_to_delete, range_of_prefix
 from raftkv.client.errors import NOT_DONE, NotHeld, WrongType, WrongValue
@@ -257,17 +257,22 @@ def puts_in(operations: Iterable[RequestOp]) -> Iterator[PutRequest]:
         yield from [op.request_put] if op.HasField("request_put") else puts_in(op.request_txn.success)
 
 
+_ADVICE: Final = {
+    "compare": "use Equals, Exists, Absent or Unchanged, and pass operations as `then`",
+    "operation": "use Put, Delete, Get, `queue.putting(...)` or `job.acking()`",
+}
+
+
 def _each(name: str, parts: Any, method: str) -> list[Any]:
     """Check one condition or operation, or several, and return them as a list."""
     if hasattr(parts, method):
         parts = [parts]
     if not isinstance(parts, Iterable):
-        raise WrongType(f"{name} must be a list, not {type(parts).__name__}")
+        raise WrongType(f"{name} must be a list, not {type(parts).__name__}: {_ADVICE[method]}")
     parts = [*parts]
     for part in parts:
         if not hasattr(part, method):
-            kinds = "Equals, Exists, Absent or Unchanged" if method == "compare" else "Put, Delete or Get"
-            raise WrongType(f"{name} has a part of type {type(part).__name__}: use {kinds}")
+            raise WrongType(f"{name} has a part of type {type(part).__name__}: {_ADVICE[method]}")
     return [*parts]
 
 

@@ -67,6 +67,7 @@ class AsyncHolding(AsyncReleasing):
     """The base of locks, elections and jobs for the tasks of an event loop."""
 
     _is_reentrant = False
+    _not_held = "not held: it was never acquired, or has been released"
     lost = LazyAttribute[asyncio.Event](lambda self: self._renewer.new_loss(self._wait_queue.has_run_out))
     """An event that is set when this holder loses its lock, leadership or job, because the lease has ended or the
     key was deleted. It is cleared when this object acquires the lock or the leadership again."""
@@ -127,7 +128,7 @@ class AsyncHolding(AsyncReleasing):
 
     def holder(self) -> Ticket:
         if (ticket := self._wait_queue.held()) is None:
-            raise NotHeld("not held: it was never acquired, or has been released")
+            raise NotHeld(self._not_held)
         if self._renewer.is_inherited(self._epoch):
             raise NotHeld(INHERITED)
         return ticket

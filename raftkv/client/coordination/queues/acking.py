@@ -17,6 +17,7 @@ from raftkv.client.keys.transactions import (
     Guarded,
     Operation,
     Outcome,
+    PutJob,
     as_operations,
     transaction_request,
     with_holds,
@@ -41,6 +42,8 @@ def transact(
     if reserve not in (0, 1, 2):
         raise WrongValue(f"reserve must be 0, 1 or 2, not {reserve!r}")
     if jobs := _jobs_in(success + failure):
+        _check_new_ids(success)
+        _check_new_ids(failure)
         return _transact_acking(store, jobs, conditions, success, failure, int(reserve))
     request, timed = transaction_request(conditions, success, failure)
     request.reserve = int(reserve)
@@ -53,6 +56,15 @@ def transact(
 
 def _jobs_in(operations: Sequence[Operation]) -> list[AsyncJob[Any]]:
     return [*{each.job: None for each in operations if isinstance(each, AckJob)}]
+
+
+def _check_new_ids(branch: Sequence[Operation]) -> None:
+    """Refuse a new job with the id of one that the branch acknowledges. The put would do nothing, since the id is still
+    in use, and the acknowledgement would then leave neither job."""
+    acked = {(job.queue, job.id) for job in _jobs_in(branch)}
+    for each in branch:
+        if isinstance(each, PutJob) and (each.name, each.id) in acked:
+            raise WrongValue(f"the job {each.id!r} is being acknowledged: give the new job another id; {NOT_DONE}")
 
 
 async def _transact_acking(

@@ -199,10 +199,36 @@ def test_job_shows_each_state(queue):
     assert (queue.job("1").is_blocked, queue.job("2").is_blocked) == (True, False)
 
 
-def test_work_keeps_the_reason_of_fail(queue):
+def test_work_keeps_the_reason_of_fail(queue, caplog):
     id = queue.put(1)
     work_once(queue, lambda job: job.fail("no such account"))
     assert (queue.failure(id).exception, queue.failure(id).message) == ("", "no such account")
+    assert "is set aside for the reason 'no such account'" in caplog.text
+
+
+@pytest.mark.parametrize("branch", ["then", "otherwise"])
+@pytest.mark.parametrize("step", [1, -1])
+def test_new_job_with_the_id_of_the_acknowledged_one_is_refused(client, name, queue, branch, step):
+    queue.put("first", id="7")
+    with queue.take() as job:
+        with pytest.raises(WrongValue, match="give the new job another id"):
+            client.transaction(**{branch: [queue.putting("second", id=job.id), job.acking()][::step]})
+        assert queue.job("7").state == "running"
+        outbox = client.queue(name + "-outbox")
+        client.transaction(then=[outbox.putting("second", id=job.id), job.acking()][::step])
+    assert (queue.count(), outbox.count()) == (0, 1)
+
+
+def test_mistakes_with_acking_are_explained(client, queue):
+    queue.put(1)
+    with queue.take() as job:
+        with pytest.raises(WrongType, match=r"or `job.acking\(\)`"):
+            client.transaction(then=[job.acking])
+        with pytest.raises(WrongType, match="pass operations as `then`"):
+            client.transaction([job.acking()])
+        client.transaction(then=[job.acking()])
+        with pytest.raises(NotHeld, match="already been acknowledged"):
+            job.ack()
 
 
 def test_lock_of_the_other_kind_is_refused_with_the_reason(client, name):
