@@ -70,6 +70,11 @@ NAME_OF_PLAIN_LOCK: Final = _stored(
     StatusCode.FAILED_PRECONDITION,
     "the name is in use as a plain lock, election or schedule, which this lock would not exclude: use another name",
 )
+NAME_OF_OTHER_SHARED_LOCK: Final = _stored(
+    37,
+    StatusCode.FAILED_PRECONDITION,
+    "a semaphore and a read-write lock would not exclude each other, and the other one uses the name: use another name",
+)
 
 
 def error_of(number: int, details: bytes | None) -> RpcError:

@@ -4,8 +4,8 @@ An operation that takes a lock returns DONE if the client holds it, and NOT_DONE
 its ticket was created. Without `waits` it leaves no ticket unless the client holds the lock, and returns the revision
 0. A client that has a ticket may send the operation again, and keeps its position.
 
-A plain lock and a shared lock of the same name would not exclude each other. So while one of them has tickets, the
-other gets none.
+A plain lock, a read-write lock and a semaphore of the same name would not exclude each other. So while one of them has
+tickets, the others get none.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def lock(store: Store, op: ops.Lock) -> Result:
     check_lease(store, op.lease, op.ttl)
     key = key_of(op.name, op.lease)
     if _ticket(store, key, op.lease) is None:
-        if store.cluster_version >= LOCK_KINDS_VERSION and _is_shared(store, op.name):
+        if store.cluster_version >= LOCK_KINDS_VERSION and _shared_kind(store, op.name) is not None:
             raise errors.NAME_OF_SHARED_LOCK.new()
         if not op.waits and store.tickets.of(op.name):
             return NOT_DONE
@@ -72,8 +72,11 @@ def lock_shared(store: Store, op: ops.LockShared) -> Result:
     if _ticket(store, holding, op.lease) is not None:
         return _position(store, holding, True)
     if _ticket(store, waiting, op.lease) is None:
-        if store.cluster_version >= LOCK_KINDS_VERSION and store.tickets.of(op.name):
-            raise errors.NAME_OF_PLAIN_LOCK.new()
+        if store.cluster_version >= LOCK_KINDS_VERSION:
+            if store.tickets.of(op.name):
+                raise errors.NAME_OF_PLAIN_LOCK.new()
+            if (kind := _shared_kind(store, op.name)) is not None and (kind == PERMIT) != (claim.kind == PERMIT):
+                raise errors.NAME_OF_OTHER_SHARED_LOCK.new()
         # A waiting client of 1.0.0 may be moving from the queue to the holders right now, so all waiters count as
         # holders.
         is_free = _has_capacity(store, claim, op.name + HOLDERS, op.name + QUEUE)
@@ -137,13 +140,14 @@ def _has_capacity(store: Store, claim: Claim, holders: bytes, queue: bytes = b""
     return claim.has_capacity(len(holding) + len(waiting), values())
 
 
-def _is_shared(store: Store, name: bytes) -> bool:
-    """Whether a client holds a shared lock of this name, or waits for it. The values tell such tickets from those of a
-    plain lock or an election named `<name>/queue`."""
-    if (holding := store.tickets.of(name + HOLDERS)) and store.get(holding[0][1]) in (READER, WRITER, PERMIT):
-        return True
+def _shared_kind(store: Store, name: bytes) -> bytes | None:
+    """Return the kind of claim of the first client that holds a shared lock of this name, or else waits for it; None if
+    there is none. The values tell such tickets from those of a plain lock or an election named `<name>/queue`."""
+    if (holding := store.tickets.of(name + HOLDERS)) and (kind := store.get(holding[0][1])) in (READER, WRITER, PERMIT):
+        return kind
     waiting = store.tickets.of(name + QUEUE)
-    return bool(waiting) and decode_claim(store.get(waiting[0][1]) or b"") is not None
+    claim = decode_claim(store.get(waiting[0][1]) or b"") if waiting else None
+    return None if claim is None else claim.kind
 
 
 def _ticket(store: Store, key: bytes, lease: int) -> bytes | None:

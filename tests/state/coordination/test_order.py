@@ -212,6 +212,19 @@ def test_name_is_either_a_plain_lock_or_a_shared_one(version, claim):
     assert machine.do(Code.LOCK, lease=3).status is Status.DONE
 
 
+@pytest.mark.parametrize(("first", "second"), [(b"write 1", b" 3"), (b"read 1", b" 3"), (b" 3", b"read 1")])
+@pytest.mark.parametrize("version", [ORDER_VERSION - 1, ORDER_VERSION])
+def test_name_is_either_a_semaphore_or_a_read_write_lock(version, first, second):
+    machine = Workplace(version)
+    machine.do(Code.LOCK_SHARED, first, lease=1)
+    result = machine.do(Code.LOCK_SHARED, second, lease=2)
+    if version == ORDER_VERSION:
+        assert (result.status, result.value) == (Status.FAILED, errors.NAME_OF_OTHER_SHARED_LOCK.number)
+        machine.revoke(1)
+        result = machine.do(Code.LOCK_SHARED, second, lease=2)
+    assert result.status is Status.DONE
+
+
 def test_plain_lock_named_like_the_waiters_of_a_shared_one_is_no_obstacle(machine):
     machine.do(Code.LOCK, name=NAME + b"/queue", lease=1)
     assert machine.do(Code.LOCK, lease=2).status is Status.DONE
