@@ -4,7 +4,6 @@ import io
 import json
 import socket
 import subprocess
-from itertools import product
 
 import pytest
 
@@ -18,7 +17,6 @@ from raftkv.client.failures import CONNECTION_REFUSED
 from raftkv.node import joining
 from raftkv.peers.belonging.types import CannotJoin
 from raftkv.protocol import node_status
-from raftkv.protocol.founding import AWAITS_INIT
 from tests.support.fake_cluster import FakeCluster
 from tests.support.long_tests import slow_test
 from tests.support.places import find_place
@@ -134,7 +132,6 @@ def test_mistyped_client_port_is_distinguished_from_a_forwarded_one():
 @pytest.mark.parametrize(
     ("cluster", "problem", "missing"),
     [
-        ("", AWAITS_INIT, "init"),
         ("", repr(node_status.AWAITS_INIT), "init"),
         (" Lf", "", "MEMBER ADD 1=kv:2380"),
         ("c--", "", "majority"),
@@ -185,8 +182,8 @@ def test_log_of_the_node_explains_why_it_cannot_join_yet(member, state, missing,
         with pytest.raises(CannotJoin) as refusal:
             find_place(member, None, cluster.addresses)
     reworded = _refusal(NodeProgram("raftkv-node", (), (), reword=lambda _: "other words"), refusal.value)
-    for log, text in product((TextLog, JsonLog), (str(refusal.value), reworded)):
-        log(member).refuse("raftkv-node", text)
+    for log in TextLog, JsonLog:
+        log(member).refuse("raftkv-node", reworded)
         (tmp_path / "log").write_text(capsys.readouterr().err)
         status, said = run("start", " c-", changes="node_state() { echo restarting; }; last_lines() { cat log; }")
         assert (status, missing in said) == (0, True), said

@@ -138,7 +138,7 @@ def test_one_machine_moves_under_load_and_then_all_at_once(cluster):
 
     with writer(copy_profile(cluster)):
         words, printed = move([node := cluster.leader()], "127.0.0.2")
-        cluster.raftkv("--profile", cluster.admin, *re.search(r"MOVE \S+", printed)[0].split())
+        cluster.raftkv("--profile", cluster.admin, *re.search(r"MEMBER MOVE \S+", printed)[0].split())
         assert "is not complete" in set_up(cluster.folder, *words, "--timeout", 0.01)
         node.stop()
         node.install()
