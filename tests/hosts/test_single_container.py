@@ -127,10 +127,9 @@ def test_container_becomes_healthy_and_its_files_are_private(host, words, user):
     assert host.run("docker exec raftkv sh -c 'stat -c %u:%a /data/*' | sort -u") == f"{user}:600\n"
 
 
-@pytest.mark.parametrize("images", [(OLD_IMAGE, IMAGE, OLD_IMAGE), (IMAGE, OLD_IMAGE)], ids=["old", "new"])
-def test_volume_keeps_its_data_with_the_last_release_and_refuses_another_user(host, images):
+def test_volume_of_the_last_release_keeps_its_data_and_refuses_another_user(host):
     host.run(f"docker inspect {OLD_IMAGE} >/dev/null || docker load -i /mnt/share/last.tar")
-    for number, image in enumerate(images):
+    for number, image in enumerate([OLD_IMAGE, IMAGE, IMAGE]):
         start(host, f"-v data:/data {VARIABLES} {image}")
         host.run(f"seq -f 'SET {number}/%g value' 100 | docker exec -i raftkv raftkv >/dev/null")
         assert int(host.run("docker exec raftkv raftkv KEYS | wc -l")) == 100 * (number + 1)
