@@ -56,11 +56,12 @@ class SharedClient:
     wrong settings raise only in `get`, without the frames that have read them.
     """
 
-    def __init__(self, location: Location, options: Mapping[str, Any], **defaults: Any) -> None:
+    def __init__(self, location: Location, options: Mapping[str, Any], role: str = "", **defaults: Any) -> None:
+        """Backends with different roles do not share a client."""
         self._location = location
         self._options = options
         self._defaults = defaults
-        self._settings = hashlib.sha256(ascii((location, options, defaults)).encode()).hexdigest()
+        self._settings = hashlib.sha256(ascii((location, options, role, defaults)).encode()).hexdigest()
 
     def get(self) -> Client:
         """Return the client. Don't keep it: a function that runs at exit may need a new one."""

@@ -10,6 +10,7 @@ from raftkv.server.comparisons import refusal_if_costly
 from raftkv.server.oversized import find_oversized
 from raftkv.state import key_index
 from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.support.compiled import plain_only
 from tests.support.costs import lines_run, peak_bytes
 from tests.support.request_machine import Machine
 
@@ -120,6 +121,7 @@ def test_deleted_keys_do_not_count(machine):
     assert refusal_if_costly(machine, rpc.TxnRequest(compare=[APP] * 10)) is None
 
 
+@plain_only
 def test_many_ranges_do_not_each_search_the_unsorted_keys():
     def cost(ranges):
         machine = Machine()

@@ -51,7 +51,8 @@ class Broker:
 
     @property
     def client(self) -> Client:
-        return await_client(self.url, self.options)
+        # Not the result backend's client: its large results would hold up the acknowledgements.
+        return await_client(self.url, self.options, role="broker")
 
     def queue_key(self, name: str) -> str:
         return f"{self.prefix}queues/{name}"

@@ -75,11 +75,11 @@ def call(function: Callable[..., T], *arguments: Any, **options: Any) -> T:
     return _despite_time_limit(_wait_until_accepted, attempt) if _runs_task() else attempt()
 
 
-def await_client(url: str, options: Mapping[str, Any]) -> Client:
+def await_client(url: str, options: Mapping[str, Any], role: str = "") -> Client:
     """Return the shared client. A worker that is at a task waits until the client can be created: each new process of
     the pool reads the profile, which may be half copied or unreadable during its renewal."""
     __traceback_hide__ = True  # from error reports, since the options may have the URL's password
-    shared = TaskClient(url, options)
+    shared = TaskClient(url, options, role)
 
     def attempt() -> Client:
         try:

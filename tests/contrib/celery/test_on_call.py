@@ -105,8 +105,10 @@ def await_log(cluster, pattern):
 def test_job_that_always_fails_is_set_aside_and_the_next_one_runs(cluster, client, admin, prefix, background):
     def work():
         while True:
-            with suppress(ZeroDivisionError, NotHeld), queue.take() as job:
-                return 6 // job.value
+            with suppress(NotHeld), queue.take() as job:
+                if job.value:
+                    return 6 // job.value
+                job.release()  # unlike an exception, this does not delay the job
 
     queue = client.queue(f"{prefix}it's a queue", ttl=60)
     queue.put(0, id="--secret")
