@@ -143,6 +143,8 @@ def draw_operation(draw, machine):
     value, tail = draw.choice([b"1", b" 2", b"read 1", b"write 1"]), draw.choice([b"a", b"b", b"c", b""])
     if OPERATIONS[code].layout.names("other"):
         value = draw.choice([key, draw.choice(_KEYS), b"other %d" % draw.randrange(20)])
+    if code is Code.PUT_ORDERED_JOB and kind < 0.8:
+        numbers["id_bytes"], tail = len(tail), tail + draw.choice([b"x", b"y"])
     if code is Code.INCREMENT_EXISTING and kind < 0.8:
         value, tail = b"1", b""
     if kind > 0.8 and code in (Code.ACK_JOB, Code.RETURN_JOB, Code.UNLOCK, Code.UNLOCK_SHARED, Code.MARK):
