@@ -30,7 +30,7 @@ HARMLESS = {
     "state/coordination/job_index.py: JobIndex._if_free b90ce2e8": "no order or pause before version 11",
     "state/coordination/queues.py: _encode_job 5f7775dd": "no order or pause before version 11",
     "state/coordination/queues.py: _put ff758419": "differs only with an ordering key, of version 11",
-    "state/coordination/locks.py: lock_shared 58304f28": "refuses only from LOCK_KINDS_VERSION on",
+    "state/coordination/locks.py: lock_shared c1b35493": "refuses only from LOCK_KINDS_VERSION on",
     "state/coordination/locks.py: lock 3483ed52": "refuses only from LOCK_KINDS_VERSION on",
     "state/coordination/queue_table.py: QueueIndex.free b5169e98": "no order or pause before version 11",
     "state/coordination/queue_table.py: QueueIndex a622ee8e": "no order or pause before version 11",

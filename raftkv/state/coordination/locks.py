@@ -72,11 +72,11 @@ def lock_shared(store: Store, op: ops.LockShared) -> Result:
     if _ticket(store, holding, op.lease) is not None:
         return _position(store, holding, True)
     if _ticket(store, waiting, op.lease) is None:
-        if store.cluster_version >= LOCK_KINDS_VERSION:
-            if store.tickets.of(op.name):
-                raise errors.NAME_OF_PLAIN_LOCK.new()
-            if (kind := _shared_kind(store, op.name)) is not None and (kind == PERMIT) != (claim.kind == PERMIT):
-                raise errors.NAME_OF_OTHER_SHARED_LOCK.new()
+        if store.cluster_version >= LOCK_KINDS_VERSION and store.tickets.of(op.name):
+            raise errors.NAME_OF_PLAIN_LOCK.new()
+        other_kinds = (READER, WRITER) if claim.kind == PERMIT else (PERMIT,)
+        if store.cluster_version >= LOCK_KINDS_VERSION and _shared_kind(store, op.name) in other_kinds:
+            raise errors.NAME_OF_OTHER_SHARED_LOCK.new()
         # A waiting client of 1.0.0 may be moving from the queue to the holders right now, so all waiters count as
         # holders.
         is_free = _has_capacity(store, claim, op.name + HOLDERS, op.name + QUEUE)

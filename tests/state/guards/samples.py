@@ -137,6 +137,7 @@ SAMPLES = [
     Sample(operation(Code.LOCK_SHARED, b" 1", name=b"s", lease=NEWCOMER, ttl=5), {}, Status.NOT_DONE),
     Sample(operation(Code.LOCK_SHARED, b" 2", name=b"s", lease=HOLDER), {}, returns=_SHARED),
     Sample(operation(Code.LOCK_SHARED, b" 2", lease=NEWCOMER, ttl=5), {}, Status.FAILED, returns=36),
+    Sample(operation(Code.LOCK_SHARED, b"read 1", name=b"s", lease=NEWCOMER, ttl=5), {}, Status.FAILED, returns=37),
     Sample(operation(Code.LOCK_SHARED, b"no claim", name=b"s", lease=HOLDER), {}, Status.MALFORMED),
     Sample(_WAITER, {b"s/queue/8": b" 1"}, Status.NOT_DONE, returns=_NEXT, upserts=True),
     Sample(
