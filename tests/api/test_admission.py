@@ -1,4 +1,4 @@
-"""Every RPC, JSON route and page in every state of a member, with and without users, against the manual's table.
+"""Every RPC, JSON route and page in every state of a member, with and without users.
 
 The node is real. Only the status from which it derives its state is replaced.
 """
@@ -38,13 +38,29 @@ from tests.support.processes import wait_until
 
 MANUAL = Path(__file__).parents[2] / "docs/operating/member-states.md"
 ERRORS = {
-    "not caught up": failures.NOT_CAUGHT_UP,
-    "no data": failures.NOT_FOUNDED,
+    "behind": failures.NOT_CAUGHT_UP,
+    "init": failures.NOT_FOUNDED,
     "learner": failures.NOT_FOR_LEARNERS,
-    "disk hangs": failures.DISK_HANGS,
+    "hangs": failures.DISK_HANGS,
     "stopped": failures.SERVER_STOPPED,
-    "not sent": failures.NO_CONNECTION,
+    "unsent": failures.NO_CONNECTION,
 }
+RULES = {"yes": Rule.SERVE, "led": Rule.SERVE_UNLESS_LEADER_REQUIRED, "wait": Rule.WAIT}
+VERDICTS = """\
+                   probe  peer  leader   status   local    backup   watch    read     write   login   admin
+starting:          yes    yes   yes      led      wait     wait     wait     wait     wait    wait    wait
+waiting:           yes    yes   yes      led      init     init     init     init     unsent  unsent  unsent
+empty:             yes    yes   yes      led      behind   behind   behind   behind   unsent  unsent  unsent
+catching up:       yes    yes   yes      led      behind   behind   behind   behind   unsent  unsent  unsent
+learner:           yes    yes   yes      led      led      led      learner  learner  unsent  unsent  unsent
+serving:           yes    yes   yes      yes      yes      yes      yes      yes      yes     yes     yes
+without a leader:  yes    yes   yes      led      led      led      led      led      led     led     led
+hung:              yes    yes   hangs    led      hangs    hangs    hangs    hangs    unsent  unsent  unsent
+removed:           yes    yes   yes      stopped  stopped  stopped  stopped  stopped  unsent  unsent  unsent
+diverged:          yes    yes   stopped  stopped  stopped  stopped  stopped  stopped  unsent  unsent  unsent
+stopping:          yes    yes   yes      stopped  stopped  stopped  stopped  stopped  unsent  unsent  unsent
+"""
+"""A row for each state, and a column for each `Kind`, in their order. A cell is a key of RULES or ERRORS."""
 METHODS = [
     f"/{service.full_name.removeprefix('raftkv.')}/{method.name}"
     for module in (wire, rpc, locks, elections, health_pb2, reflection_pb2)
@@ -77,17 +93,15 @@ STATUSES = {
 }
 
 
-def table_of_manual():
-    lines = MANUAL.read_text().partition("| kind of call | starting")[2].partition("\n\n")[0].splitlines()
-    states = [State.STARTING, *(State(cell.strip()) for cell in lines[0].strip(" |").split("|"))]
-    rows = [[cell.strip() for cell in line.strip("|").split("|")] for line in lines[2:]]
+def expected_table():
+    rows = [line.split(":") for line in VERDICTS.splitlines()[1:]]
     return {
-        state: {Kind(row[0]): ERRORS.get(row[place]) or Rule(row[place]) for row in rows}
-        for place, state in enumerate(states, start=1)
+        State(state): {kind: (RULES | ERRORS)[cell] for kind, cell in zip(Kind, cells.split(), strict=True)}
+        for state, cells in rows
     }
 
 
-EXPECTED = table_of_manual()
+EXPECTED = expected_table()
 
 
 @pytest.fixture(scope="module", params=["users", "no users", "grpcio"])
@@ -161,8 +175,11 @@ def check(name, details, verdict):
     assert refusal_in(details) == (None if isinstance(verdict, Rule) else verdict), name
 
 
-def test_manual_shows_the_table():
+def test_table_has_the_expected_verdicts():
     assert EXPECTED == TABLE
+
+
+def test_manual_explains_each_refusal():
     assert all(f"`{error.details}`" in MANUAL.read_text() for error in ERRORS.values())
 
 

@@ -1,4 +1,4 @@
-"""The commands of docs/operating/lost-majority.md bring a cluster back."""
+"""The commands of docs/operating/lost-majority.md and backup.md bring a cluster back."""
 
 import re
 
@@ -8,7 +8,8 @@ from tests.hosts.manual import blocks
 from tests.hosts.writer import Writer
 from tests.support.long_tests import long_test
 
-REPORT, FROM_SURVIVOR, FROM_BACKUP, SET_ASIDE, START = blocks("lost-majority.md", "Recover the cluster")
+REPORT, FROM_SURVIVOR = blocks("lost-majority.md", "Recover the cluster")
+STOP, FROM_BACKUP, SET_ASIDE, START = blocks("backup.md", "Restore a backup")
 
 
 def follow(cluster, steps, said=""):
@@ -65,7 +66,8 @@ def test_backup_has_the_writes_before_it(cluster, all_are_lost):
         cluster.install(*map(cluster.boot, (1, 2, 3)))
         name = "copy.raftkv"
         cluster.admin.run(f"chmod 600 {name}; scp {name} root@10.0.0.1:")
-    stop_and_report(cluster)
+    cluster.admin.run(STOP)
+    assert cluster.processes() == [0, 0, 0]
     follow(cluster, FROM_BACKUP.replace("NAME", name))
     if not all_are_lost:
         follow(cluster, SET_ASIDE + SET_ASIDE.replace("10.0.0.2", "10.0.0.3"))
