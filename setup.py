@@ -19,33 +19,42 @@ BUILD = "build/package"
 """setuptools refuses sources with an absolute path, so this cannot be a temporary directory."""
 GROUPS = {
     "raftkv._rpc": """
-        rpc/call rpc/channel rpc/connection rpc/counting/calls rpc/counting/limits rpc/counting/tally rpc/frames
-        rpc/headers rpc/hpack rpc/http2 rpc/loop rpc/messages rpc/methods rpc/stream
+        common/rpc/call common/rpc/channel common/rpc/connection common/rpc/counting/calls common/rpc/counting/limits
+        common/rpc/counting/tally common/rpc/frames common/rpc/headers common/rpc/hpack common/rpc/http2 common/rpc/loop
+        common/rpc/messages common/rpc/methods common/rpc/stream
     """,
     "raftkv._replica": """
-        peers/append_format peers/conversion peers/link peers/membership peers/registry peers/sender
-        peers/snapshot_protocol peers/snapshot_receiver raft/configuration raft/configuration_change raft/core
-        raft/invariants raft/log raft/member raft/messages raft/reads raft/replication raft/tracker/lease
-        raft/tracker/backlog raft/tracker/own_delays raft/tracker/progress raft/tracker/quorum
-        raft/tracker/delivery raft/tracker/disk_speed raft/tracker/new_connections raft/tracker/quorum_first
-        raft/tracker/timeout raft/types replica/commit_times replica/inputs replica/intake replica/replica
-        replica/snapshots storage/commit_mark storage/durations storage/entry_cache storage/interface storage/log_index
-        storage/segment_format storage/segmented_log storage/storage
+        core/raft/configuration core/raft/configuration_change core/raft/core core/raft/invariants core/raft/log
+        core/raft/member core/raft/messages core/raft/reads core/raft/replication core/raft/tracker/backlog
+        core/raft/tracker/delivery core/raft/tracker/disk_speed core/raft/tracker/lease
+        core/raft/tracker/new_connections core/raft/tracker/own_delays core/raft/tracker/progress
+        core/raft/tracker/quorum core/raft/tracker/quorum_first core/raft/tracker/timeout core/raft/types
+        core/replica/commit_times core/replica/inputs core/replica/intake core/replica/replica core/replica/snapshots
+        core/storage/commit_mark core/storage/durations core/storage/entry_cache core/storage/interface
+        core/storage/log_index core/storage/segment_format core/storage/segmented_log core/storage/storage
+        server/peers/membership server/peers/registry server/peers/snapshot/protocol server/peers/snapshot/receiver
+        server/peers/transport/append_format server/peers/transport/conversion server/peers/transport/link
+        server/peers/transport/sender
     """,
     "raftkv._state": """
-        protocol/checks protocol/operations protocol/protobuf protocol/requests state/copy_on_write_dict state/effects
-        state/entries state/etcd/key_values state/etcd/ranges state/etcd/requests state/etcd/responses
-        state/etcd/transactions state/etcd/writes state/history state/key_index state/machine state/record
-        protocol/revisions state/operations state/sessions state/store state/term_settings
-        protocol/spared_keys state/quotas/admission state/quotas/eviction_order state/quotas/quota state/quotas/table
+        common/protocol/checks common/protocol/operations common/protocol/protobuf common/protocol/requests
+        common/protocol/revisions common/protocol/spared_keys core/state/copy_on_write_dict core/state/effects
+        core/state/entries core/state/etcd/key_values core/state/etcd/ranges core/state/etcd/requests
+        core/state/etcd/responses core/state/etcd/transactions core/state/etcd/writes core/state/history
+        core/state/key_index core/state/machine core/state/operations core/state/quotas/admission
+        core/state/quotas/eviction_order core/state/quotas/quota core/state/quotas/table core/state/record
+        core/state/sessions core/state/store core/state/term_settings
     """,
     "raftkv._server": """
-        api/admission api/etcd/decoding api/etcd/methods server/backend server/kv server/limits server/methods
-        server/range_reads
+        server/api/etcd/decoding server/api/etcd/methods server/api/state_gate server/services/admission/limits
+        server/services/kv/range_reads server/services/kv/service server/services/methods
+        server/services/requests/proposer
     """,
     "raftkv._node": """
-        api/etcd/watch_stream api/peer_calls node/founding node/host node/outbox node/replica_lock node/rounds
-        peers/cluster_identity server/leader_link server/watches/hub server/watches/responses server/watches/watchers
+        server/api/etcd/watch_stream server/api/peer_calls server/node/founding server/node/host server/node/outbox
+        server/node/replica_lock server/node/rounds server/peers/bootstrap/cluster_identity
+        server/services/requests/leader_link server/services/watches/hub server/services/watches/responses
+        server/services/watches/watchers
     """,
 }
 """Library -> its modules. The libraries are compiled at the same time."""
@@ -70,7 +79,7 @@ class BuildWithTemplates(build_py):
 
     def run(self) -> None:
         super().run()
-        target = f"{self.build_lib}/raftkv/cli/cluster/deploy"
+        target = f"{self.build_lib}/raftkv/tools/deploy/deploy"
         self.mkpath(target)
         for path in Path("deploy").iterdir():  # fails if the folder is missing, unlike a glob
             if path.suffix in (".yaml", ".service", ".timer"):

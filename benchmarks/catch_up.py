@@ -23,7 +23,7 @@ from typing import Final
 
 from benchmarks import ROOT
 from raftkv import Client, Error
-from raftkv.local.process import wait_until
+from raftkv.tools.local.process import wait_until
 from tests.support.standalone import StandaloneCluster, StandaloneNode
 
 PROMISED_SHARE: Final = 0.5

@@ -29,8 +29,8 @@ from uuid import uuid4
 from benchmarks.programs import find_redis
 from benchmarks.rabbitmq import kill, rabbitmq
 from raftkv import Client, NotApplied, Put
-from tests.nemesis.application import KEYS, NAME, url_of
-from tests.nemesis.fleet import WORKERS, add_logins, closed_gate
+from tests.harness.nemesis.application import KEYS, NAME, url_of
+from tests.harness.nemesis.fleet import WORKERS, add_logins, closed_gate
 from tests.support.processes import ROOT, Cluster, free_addresses, wait_until
 from tests.support.secured_cluster import SecuredCluster
 

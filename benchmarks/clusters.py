@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from benchmarks import ROOT
-from raftkv.local.ports import ReservedPort
-from raftkv.local.process import START_SECONDS, wait_until
+from raftkv.tools.local.ports import ReservedPort
+from raftkv.tools.local.process import START_SECONDS, wait_until
 from tests.support.standalone import NODE, StandaloneCluster, tied_to_this_process
 
 MEMBERS: Final = 3

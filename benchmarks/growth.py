@@ -30,8 +30,8 @@ from benchmarks.long_log import lengthen
 from benchmarks.machine import cpu_seconds, memory_mb
 from benchmarks.watchers import Watchers, create, key
 from raftkv import AsyncClient, Client
-from raftkv.local.process import wait_until
-from raftkv.replica.snapshots import SnapshotPolicy
+from raftkv.core.replica.snapshots import SnapshotPolicy
+from raftkv.tools.local.process import wait_until
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.standalone import StandaloneCluster, StandaloneNode
 

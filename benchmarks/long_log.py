@@ -12,10 +12,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from benchmarks.work import key, value
-from raftkv.protocol.operations import Code, Operation, encode_operations
-from raftkv.raft.types import Entry, EntryKind
-from raftkv.storage import Storage
-from raftkv.storage.disk import File, OsDisk
+from raftkv.common.protocol.operations import Code, Operation, encode_operations
+from raftkv.core.raft.types import Entry, EntryKind
+from raftkv.core.storage import Storage
+from raftkv.core.storage.disk import File, OsDisk
 
 
 class _Unsynced(OsDisk):

@@ -17,7 +17,7 @@ from benchmarks.machine import cpu_seconds
 from benchmarks.rows import Round
 from benchmarks.work import GO, Work, key, prefix_of, value
 from raftkv import Client
-from raftkv.local.process import START_SECONDS, text_from
+from raftkv.tools.local.process import START_SECONDS, text_from
 
 _READS_IN_FLIGHT: Final = 200
 

@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 import grpc
 
 from raftkv import Client
-from raftkv.local.certificates import make_certificate, tls_settings
+from raftkv.tools.local.certificates import make_certificate, tls_settings
 from raftkv.wire.raft_pb2 import ServeClientRequest
 from raftkv.wire.raft_pb2_grpc import RaftNodeStub
 from tests.support.standalone import StandaloneCluster

@@ -16,7 +16,7 @@ import grpc
 
 from benchmarks.tls import compare, works
 from raftkv import Client
-from raftkv.rpc.transports import BUILTIN, GRPCIO, TRANSPORTS
+from raftkv.common.rpc.transports import BUILTIN, GRPCIO, TRANSPORTS
 from tests.support.standalone import StandaloneCluster
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import sys
 
 # Import this module first: it handles Ctrl-C during the other imports.
-from raftkv.cli.startup import end_imports
-from raftkv.cli.tools import TOOLS, run_tool
+from raftkv.tools.console.startup import end_imports
+from raftkv.tools.subcommands import TOOLS, run_tool
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -22,13 +22,13 @@ def main(argv: Sequence[str] | None = None) -> int:
         case ["help", name] if name in TOOLS:
             words = [name, "--help"]
         case [first, _] if first not in TOOLS:
-            from raftkv.cli.shell.command_line import with_tool_first  # here, since it imports the whole client
+            from raftkv.tools.shell.command_line import with_tool_first  # here, since it imports the whole client
 
             words = with_tool_first(words)
     if words and words[0].lower() in TOOLS:
         end_imports()
         return run_tool(words[0].lower(), words[1:])
-    from raftkv.cli.client import main as client
+    from raftkv.tools.shell.main import main as client
 
     end_imports()
     return client(words)

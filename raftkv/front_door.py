@@ -13,6 +13,6 @@ if sys.version_info < _OLDEST:
         f"{sys.version_info[0]}.{sys.version_info[1]}: run this with a newer one, such as python3.14"
     )
 else:
-    from raftkv.protocol.packages import allow_fallbacks
+    from raftkv.common.system.packages import allow_fallbacks
 
     allow_fallbacks()

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Ages a secured cluster, and checks that no process grows. tests/ageing/check.py does it."""
+"""Ages a secured cluster, and checks that no process grows. tests/harness/ageing/check.py does it."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from tests.ageing.check import main
+from tests.harness.ageing.check import main
 
 if __name__ == "__main__":
     sys.exit(main())

@@ -7,7 +7,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from tests.etcd.comparison import ETCD, compare
+from tests.harness.etcd.comparison import ETCD, compare
 
 
 def main():

@@ -10,9 +10,9 @@ import textwrap
 
 from internal.generated_files import ROOT, update, with_generated_end
 
-from raftkv.cli.shell.command_table import Command, commands_by_task
-from raftkv.cli.shell.help_texts import EXAMPLE, Table, is_example
-from raftkv.cli.tools import TOOLS
+from raftkv.tools.shell.command_table import Command, commands_by_task
+from raftkv.tools.shell.help_texts import EXAMPLE, Table, is_example
+from raftkv.tools.subcommands import TOOLS
 
 WIDTH = 120
 CODE = re.compile(r"(`[^`]*`|\b[A-Z]+_[A-Z_]+|\b[a-z]+_[a-z0-9_]+|--[a-z][a-z-]+)")

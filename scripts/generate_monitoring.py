@@ -8,8 +8,8 @@ from collections.abc import Mapping
 
 from internal.generated_files import ROOT, as_markdown, update, with_generated_end
 
-from raftkv.doctor import finding_table
-from raftkv.protocol import metric_table
+from raftkv.common.protocol import metric_table
+from raftkv.tools.doctor import finding_table
 
 
 def findings(rows: Mapping[str, finding_table.Row]) -> str:

@@ -14,8 +14,8 @@ from typing import Any
 
 from internal.generated_files import ROOT, as_markdown, update, with_generated_end
 
-from raftkv.config import fields
-from raftkv.config.node_config import FIELDS
+from raftkv.server.config import fields
+from raftkv.server.config.node_config import FIELDS
 
 WIDTH = 120
 

@@ -152,8 +152,8 @@ if [ "$(cd "$place/node_modules" 2>/dev/null && ls -d "${node_packages[@]}" 2>/d
         "${node_versions[@]}" >/dev/null 2>&1 || missing+=("npm's etcd3, grpc-js and axe-core")
 fi
 
-go_client go_client tests/etcd/programs/go_client.go
-go_client go_restarts tests/etcd/programs/go_restarts.go
+go_client go_client tests/harness/etcd/programs/go_client.go
+go_client go_restarts tests/harness/etcd/programs/go_restarts.go
 go_client grpc_go_client tests/grpc_interop/go_client.go
 
 report

@@ -9,7 +9,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from tests.nemesis.nemesis import main
+from tests.harness.nemesis.nemesis import main
 
 if __name__ == "__main__":
     faulthandler.enable()  # SIGABRT makes a run that hangs tell where

@@ -18,11 +18,11 @@ sys.path.insert(0, str(ROOT))
 from raftkv import Client  # noqa: E402
 from raftkv.client.runtime.threads import start  # noqa: E402
 from raftkv.testing import RaftCluster  # noqa: E402
-from tests.browser import lab  # noqa: E402
-from tests.browser.chromium import Browser, Page  # noqa: E402
-from tests.browser.controls import click, wait_for_text  # noqa: E402
-from tests.browser.playground import local_command, static_server  # noqa: E402
-from tests.lab.samples import WRONG  # noqa: E402
+from tests.harness.browser import lab  # noqa: E402
+from tests.harness.browser.chromium import Browser, Page  # noqa: E402
+from tests.harness.browser.controls import click, wait_for_text  # noqa: E402
+from tests.harness.browser.playground import local_command, static_server  # noqa: E402
+from tests.modules.lab.samples import WRONG  # noqa: E402
 
 IMAGES = ROOT / "docs" / "images"
 SETTINGS = {"ELECTION_TIMEOUT": 0.5, "HEARTBEAT_INTERVAL": 0.1, "LEASE_DURATION": 0.4}

@@ -2,7 +2,7 @@
 # Runs the tests. Arguments go to pytest, and its exit status is returned.
 #
 #   scripts/test.sh                              the quick tests
-#   scripts/test.sh tests/raft -k lease          some, also slow ones; paths are relative to the repository's directory
+#   scripts/test.sh tests/modules/core/raft -k lease          some, also slow ones; paths are relative to the repository's directory
 #   RAFTKV_LONG_TESTS=1 scripts/test.sh          all, in their long form
 #
 # The first run makes .venv and installs the versions of constraints.txt; with UNPINNED=1, the newest versions.
@@ -36,5 +36,5 @@ fi
 status=0
 # The replay on the last release is too slow for these. It runs if a folder is named, and in .ci/run.
 "${pytest[@]}" --tier=quick --no-replay "${workers[@]}" || status=$?
-echo "These were the quick tests. For more, name a folder (scripts/test.sh tests/client), or run .ci/run."
+echo "These were the quick tests. For more, name a folder (scripts/test.sh tests/modules/client), or run .ci/run."
 exit "$status"

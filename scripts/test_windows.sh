@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
 # Runs tests with Python for Windows, under Wine. The arguments after the version go to pytest.
 #
-#   scripts/test_windows.sh 3.14                            tests/windows, tests/storage, and data moved from and to Linux
+#   scripts/test_windows.sh 3.14                            tests/windows, tests/modules/core/storage, and data moved from and to Linux
 #   scripts/test_windows.sh 3.12 tests/windows -k backup    some tests
 #
 # It needs root and micromamba, on Debian for x86-64. The first run installs Wine with apt, and puts that Python and its
 # packages into .venv-windows. Wine runs in namespaces of its own, so it reaches only loopback and leaves no process.
 #
 # Treat a crash of Wine's server in `sock_poll_event` as a bug in raftkv: one thread has closed a socket while another
-# shut it down, which Winsock forbids too (see `shutdown_deferring_close` in `raftkv/rpc/sockets/system.py`).
+# shut it down, which Winsock forbids too (see `shutdown_deferring_close` in `raftkv/common/system/sockets.py`).
 #
 # Wine 8 can leak the sockets of a killed process, so that the node's restart fails with `another process uses it`. If
 # Wine's server lists `Socket fd=..., state=0` after the tests, repeat the run on an idle machine. Otherwise, treat the
@@ -117,7 +117,7 @@ run_tests() {
     fi
     if [ $# = 0 ]; then
         move_data || status=1
-        set -- tests/windows tests/storage
+        set -- tests/windows tests/modules/core/storage
     fi
     under_wine "$python" -m pytest -p no:cacheprovider --durations=5 -rsfE "$@" && return "$status"
 }

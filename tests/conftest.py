@@ -14,13 +14,13 @@ import tests.support.required_packages  # noqa: F401
 import hypothesis
 import pytest
 
-from raftkv.cli.commands.programs import disable_fork_handlers
+from raftkv.tools.shell.commands.programs import disable_fork_handlers
 from tests.support.compiled import IS_COMPILED, Patches
 from tests.support.long_tests import LONG
 from tests.support.platforms import IS_WINDOWS, needs_linux
 from tests.support.ports import free_addresses
 
-pytest_plugins = ["tests.support.tiers", "tests.releases.replay.plugin"]
+pytest_plugins = ["tests.support.tiers", "tests.harness.replay.plugin"]
 
 # A client without an address must not reach a cluster that the developer runs at the default address.
 [os.environ["RAFTKV_ADDRESSES"]] = free_addresses(1)
@@ -60,16 +60,22 @@ def temporary_root_of_nested_runs(tmp_path_factory: pytest.TempPathFactory) -> I
 
 
 _LONGEST = (
-    *("tests/test_packaging.py", "tests/browser/", "tests/scripts/", "tests/testing/", "tests/network/"),
-    *("tests/playground/", "tests/simulation/test_simulation.py", "tests/mutants/", "tests/processes/"),
-    *("tests/releases/", "tests/etcd/", "tests/cli/", "tests/client/", "tests/storage/"),
+    *(
+        "tests/repository/test_packaging.py",
+        "tests/browser/",
+        "tests/repository/scripts/",
+        "tests/modules/testing/",
+        "tests/network/",
+    ),
+    *("tests/modules/tools/playground/", "tests/simulation/test_simulation.py", "tests/mutants/", "tests/processes/"),
+    *("tests/releases/", "tests/etcd/", "tests/modules/tools/", "tests/modules/client/", "tests/modules/core/storage/"),
 )
 """These run first, so that all workers end at about the same time."""
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
-        if item.nodeid.startswith(("tests/benchmarks/", "tests/nemesis/test_nemesis.py")):
+        if item.nodeid.startswith(("tests/repository/benchmarks/", "tests/nemesis/test_nemesis.py")):
             item.add_marker(needs_linux)
 
     def rank(item: pytest.Item) -> int:

@@ -82,7 +82,7 @@ jobs:
           python-version: ${{ matrix.python }}
       - run: python -m venv .venv
       - run: .venv\Scripts\python -m pip install -c constraints.txt -e . google-crc32c hypothesis pytest pytest-timeout
-      - run: .venv\Scripts\python -m pytest -rsfE tests/windows tests/storage
+      - run: .venv\Scripts\python -m pytest -rsfE tests/windows tests/modules/core/storage
 
   macos:
     name: macOS
@@ -99,4 +99,4 @@ jobs:
       - run: scripts/start_cluster.sh && scripts/stop_cluster.sh
       - run: scripts/test.sh
       - name: The fixtures and Unix sockets
-        run: scripts/test.sh tests/testing tests/node/test_ports.py tests/cli/daemon/test_service_manager.py
+        run: scripts/test.sh tests/modules/testing tests/modules/server/node/test_ports.py tests/modules/tools/daemon/test_service_manager.py

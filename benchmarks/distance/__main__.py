@@ -23,9 +23,9 @@ from benchmarks.clusters import MEMBERS, raftkv_label
 from benchmarks.command import run_command, say
 from benchmarks.distance.cluster import DistantCluster
 from benchmarks.distance.rows import ROWS, Bench
-from tests.nemesis import sandbox
-from tests.nemesis.proxy import ProxiedNetwork
-from tests.nemesis.switch import SwitchedNetwork
+from tests.harness.nemesis import sandbox
+from tests.harness.nemesis.proxy import ProxiedNetwork
+from tests.harness.nemesis.switch import SwitchedNetwork
 
 Figures = Mapping[tuple[str, float, str], float | None]
 """By system, round trip and row; None: the system has failed."""
@@ -62,7 +62,9 @@ def _parse(words: Sequence[str]) -> argparse.Namespace:
 
 def _run(options: argparse.Namespace, directory: Path) -> int:
     package, began = options.package.resolve(), time.monotonic()
-    code = f"import sys; sys.path.insert(0, {str(package)!r}); from raftkv.cli.etcd.main import main; sys.exit(main())"
+    code = (
+        f"import sys; sys.path.insert(0, {str(package)!r}); from raftkv.tools.etcd.main import main; sys.exit(main())"
+    )
     systems: dict[str, list[object]] = {raftkv_label(package): [sys.executable, "-c", code]}
     if not options.alone:
         if not (etcd := options.etcd or programs.find_etcd()):

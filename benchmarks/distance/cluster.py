@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks.clusters import MEMBERS, Etcd, end, spawn
-from raftkv.local.process import START_SECONDS
-from tests.nemesis.network import Link, all_pairs
-from tests.nemesis.proxy import ProxiedNetwork
-from tests.nemesis.switch import SwitchedNetwork
+from raftkv.tools.local.process import START_SECONDS
+from tests.harness.nemesis.network import Link, all_pairs
+from tests.harness.nemesis.proxy import ProxiedNetwork
+from tests.harness.nemesis.switch import SwitchedNetwork
 from tests.support.certificates import Authority
 
 _CLIENT_PORT: Final = 2379

@@ -14,7 +14,7 @@ from benchmarks.everyday.load import Call, cell, repeat
 from benchmarks.programs import INSTALL, find_redis
 from benchmarks.sizes.harness import three_nodes
 from raftkv import AsyncClient
-from raftkv.local.process import wait_until
+from raftkv.tools.local.process import wait_until
 from tests.support.ports import free_port
 
 _TEN: Final = [f"ten/{number}" for number in range(10)]

@@ -31,7 +31,7 @@ from benchmarks.everyday.processes import (
     measure,
     start_callers,
 )
-from raftkv.node.certificates import new_ca, new_certificate
+from raftkv.tools.certificates import new_ca, new_certificate
 from tests.support.secured_cluster import SecuredCluster
 
 _ROUNDS: Final = 2

@@ -23,7 +23,7 @@ from benchmarks.command import chosen_packages, run_command, say
 from benchmarks.full_store import adapters, commands, library, rpcs
 from benchmarks.full_store.shop import TIMEOUT_S, Call, Shop
 from benchmarks.machine import cpu_seconds, description, memory_mb
-from raftkv.local.process import wait_until
+from raftkv.tools.local.process import wait_until
 from tests.support.secured_cluster import SecuredCluster
 
 TABLES: Final = library.TABLE, commands.TABLE, adapters.TABLE, rpcs.TABLE, rpcs.PAGES

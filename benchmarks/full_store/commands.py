@@ -7,7 +7,7 @@ import shlex
 from typing import Final
 
 from benchmarks.full_store.shop import ENDS_SECURITY, NEEDS_MEMBERS, Call, Shop, Table, unused_address
-from raftkv.cli.shell.runner import Shell
+from raftkv.tools.shell.runner import Shell
 
 
 def _run(shop: Shop, *lines: str) -> str:

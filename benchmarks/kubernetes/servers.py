@@ -12,9 +12,9 @@ from typing import Final
 
 from benchmarks.clusters import end, spawn
 from benchmarks.kubernetes.api import TIMEOUT_S, Api, Fault
-from raftkv.local.certificates import make_certificate
-from raftkv.local.ports import HOST, ReservedPort
-from raftkv.local.process import text_from
+from raftkv.tools.local.certificates import make_certificate
+from raftkv.tools.local.ports import HOST, ReservedPort
+from raftkv.tools.local.process import text_from
 
 APISERVER: Final = "kube-apiserver"
 CONTROLLER_MANAGER: Final = "kube-controller-manager"

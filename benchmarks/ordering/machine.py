@@ -12,11 +12,11 @@ import sys
 import time
 from typing import Any, Final
 
-from raftkv.protocol import signatures as ops
-from raftkv.protocol.operations import Operation, Result, Status, encode_arguments, encode_operations
-from raftkv.protocol.queue_keys import decode_job
-from raftkv.protocol.versions import STATE_VERSION
-from raftkv.raft.types import EntryKind
+from raftkv.common.protocol import signatures as ops
+from raftkv.common.protocol.operations import Operation, Result, Status, encode_arguments, encode_operations
+from raftkv.common.protocol.queue_keys import decode_job
+from raftkv.common.protocol.versions import STATE_VERSION
+from raftkv.core.raft.types import EntryKind
 from tests.support.workers import NAME, Workplace
 
 _JOBS: Final = 500

@@ -23,7 +23,7 @@ import grpc
 
 from benchmarks.sizes.harness import fill, observed, three_nodes
 from raftkv import Client
-from raftkv.local.process import wait_until
+from raftkv.tools.local.process import wait_until
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _PIECE_BYTES: Final = 1 << 20

@@ -23,7 +23,7 @@ from typing import Final
 
 from benchmarks.machine import cpu_seconds, memory_mb
 from raftkv import Error
-from raftkv.local.process import wait_until
+from raftkv.tools.local.process import wait_until
 from tests.support.standalone import StandaloneCluster
 
 _PAUSE_S: Final = 0.01

@@ -16,9 +16,9 @@ from typing import Any, Final
 
 from raftkv.client.errors import NOT_DONE, WrongType, WrongValue
 from raftkv.client.url import is_url, parse_url
-from raftkv.protocol.addresses import AddressError, parse_members
-from raftkv.protocol.key_ranges import prefix_range
-from raftkv.protocol.operations import MAX_TTL_S
+from raftkv.common.protocol.addresses import AddressError, parse_members
+from raftkv.common.protocol.key_ranges import prefix_range
+from raftkv.common.protocol.operations import MAX_TTL_S
 
 Seconds = float | timedelta
 

@@ -1,8 +1,8 @@
 """Writes a backup of a running cluster to a file.
 
-The client writes the leader's data (raftkv/api/native/backup.py) to `<path>.part`, and checks on the way that it can
-be restored. Only when all data is checked and synced does it rename the file to `<path>`. So a file with this name is
-always complete, even if the client or its machine has crashed. The next backup overwrites a remaining `.part`.
+The client writes the leader's data (raftkv/server/api/native/backup.py) to `<path>.part`, and checks on the way that it
+can be restored. Only when all data is checked and synced does it rename the file to `<path>`. So a file with this name
+is always complete, even if the client or its machine has crashed. The next backup overwrites a remaining `.part`.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ from raftkv.client.discovery.cluster import Cluster
 from raftkv.client.discovery.search import Backoff
 from raftkv.client.errors import NOT_DONE, NotApplied, OutcomeUnknown, WrongType, WrongValue
 from raftkv.client.failures import REFUSALS, without_advice
-from raftkv.protocol.checksum import crc32c
-from raftkv.protocol.shell import path_problem
-from raftkv.rpc import StatusCode
-from raftkv.rpc.clock import monotonic
-from raftkv.rpc.errors import RpcError
-from raftkv.state.snapshot_format import Contents, check
-from raftkv.storage.disk import OS_DISK, disk_errors, lock_descriptor, open_descriptor
-from raftkv.storage.interface import StorageError
-from raftkv.storage.snapshot_file import SnapshotFile
+from raftkv.common.protocol.checksum import crc32c
+from raftkv.common.rpc import StatusCode
+from raftkv.common.rpc.errors import RpcError
+from raftkv.common.system.shell import path_problem
+from raftkv.common.system.unpatched_clock import monotonic
+from raftkv.core.state.snapshot_format import Contents, check
+from raftkv.core.storage.disk import OS_DISK, disk_errors, lock_descriptor, open_descriptor
+from raftkv.core.storage.interface import StorageError
+from raftkv.core.storage.snapshot_file import SnapshotFile
 from raftkv.wire.raft_pb2 import BackupReply, BackupRequest, StatusRequest
 
 PART_SUFFIX: Final = ".part"

@@ -18,7 +18,7 @@ from typing import Any, Final, cast
 
 from raftkv.client.base import BaseClient
 from raftkv.client.pipeline.awaiting import LoopDriver
-from raftkv.rpc.clock import monotonic
+from raftkv.common.system.unpatched_clock import monotonic
 
 State = tuple[list[str], float, dict[str, Any]]
 

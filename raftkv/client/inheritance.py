@@ -22,7 +22,7 @@ from typing import Any, ClassVar, Final, Protocol
 from weakref import WeakSet
 
 from raftkv.client.errors import Error
-from raftkv.rpc.sockets.portable import start_thread
+from raftkv.common.system.portable import start_thread
 
 _UNUSED_S: Final = 1.0
 """If a forked process has not used a client with callbacks for this long, the client renews its parts by itself."""

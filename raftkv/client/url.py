@@ -14,7 +14,7 @@ from typing import Any, Final
 from urllib.parse import unquote
 
 from raftkv.client.errors import WrongValue
-from raftkv.protocol.addresses import AddressError, parse_members
+from raftkv.common.protocol.addresses import AddressError, parse_members
 
 _SCHEME: Final = "raftkv://"
 _FORM: Final = "raftkv://[user:password@]host:port[?members=host:port,...&option=value...]"

@@ -17,7 +17,7 @@ from raftkv.client.errors import NOT_READ, NotApplied, WrongType, WrongValue
 from raftkv.client.failures import FailureKind
 from raftkv.client.keys.transactions import Text
 from raftkv.client.runtime.threads import in_thread
-from raftkv.rpc.clock import monotonic
+from raftkv.common.system.unpatched_clock import monotonic
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.etcd.auth_pb2 import Permission as PermissionMessage
 

@@ -2,7 +2,7 @@
 
 A solution begins with `from raftkv.lab import *`, and sees only interface.py. part2/ has the stages 5 to 7. The site
 runs the judge in a browser, so all modules but main.py, files.py and runner/ import only the standard library and
-`raftkv.view.rules`.
+`raftkv.server.web.rules`.
 """
 
 from raftkv.lab.interface import (

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from raftkv.cli.arguments import WrongUsage
-from raftkv.protocol.text_file import SMALL_FILE_BYTES, NotText, decoded, has_foreign_bytes, read_limited
+from raftkv.common.system.text_file import SMALL_FILE_BYTES, NotText, decoded, has_foreign_bytes, read_limited
+from raftkv.tools.console.arguments import WrongUsage
 
 
 def read_text(file: Path, max_bytes: int = SMALL_FILE_BYTES) -> str:

@@ -13,17 +13,17 @@ from importlib import resources
 from pathlib import Path
 from typing import Final
 
-from raftkv.cli.arguments import Parser, WrongUsage, path, program_name, whole_number
-from raftkv.cli.program import exit_status, print_result
+from raftkv.common.system import shell
+from raftkv.common.system.text_file import MAX_FILE_BYTES
 from raftkv.lab.cluster import READS, STAGES
 from raftkv.lab.files import read_text, write_text
 from raftkv.lab.judge import Run
 from raftkv.lab.part2.skeleton import extended, is_part2
 from raftkv.lab.parts import FIRST, SECOND, Part
 from raftkv.lab.verdict import Verdict, check, needs_part2, parse_story
-from raftkv.protocol import shell
-from raftkv.protocol.text_file import MAX_FILE_BYTES
-from raftkv.view.document import document
+from raftkv.server.web.document import document
+from raftkv.tools.console.arguments import Parser, WrongUsage, path, program_name, whole_number
+from raftkv.tools.console.program import exit_status, print_result
 
 _TITLE: Final = "raftkv lab"
 _STORY_START: Final = re.compile(r'{"format": \d+, "stage": ')

@@ -12,8 +12,8 @@ from raftkv.lab.leftovers import Leftovers
 from raftkv.lab.notation import own_attributes, show_reply, show_request, show_state, show_value
 from raftkv.lab.program import Program
 from raftkv.lab.properties import State, Violation, names
-from raftkv.view import rules
-from raftkv.view.rules import Rule
+from raftkv.server.web import rules
+from raftkv.server.web.rules import Rule
 
 RULES: Final = rules.RULES | {
     "Progress": Rule(

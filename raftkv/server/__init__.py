@@ -1,1 +1,11 @@
-"""What a member does for a caller: authorize, propose, forward, read; leases, watches, locks and users."""
+"""One member of a cluster as a process, around the core.
+
+    node/       assembles the parts, and has the threads that run the core
+    api/        decodes a request, calls a service, and encodes the response
+    services/   what a member does for a caller, in no protocol's terms
+    peers/      the other members: their transport, snapshot transfer, and bootstrapping a cluster
+    web/        the page that shows a cluster
+    config/     the settings
+
+Begin with node/node.py for the parts, or with services/requests/ for the path of a request.
+"""

@@ -15,13 +15,13 @@ from raftkv.client.access.access import Access, make_access
 from raftkv.client.access.fixtures import FIXTURES
 from raftkv.client.async_client import AsyncClient
 from raftkv.client.client import Client
-from raftkv.local.calls import NoResponse
-from raftkv.local.certificates import make_certificate, tls_settings
-from raftkv.local.launcher import node_launcher
-from raftkv.local.ports import ReservedPort
-from raftkv.local.process import START_SECONDS, text_from, wait_until
-from raftkv.raft.types import NO_INCARNATION
+from raftkv.core.raft.types import NO_INCARNATION
 from raftkv.testing.member import Node
+from raftkv.tools.local.calls import NoResponse
+from raftkv.tools.local.certificates import make_certificate, tls_settings
+from raftkv.tools.local.launcher import node_launcher
+from raftkv.tools.local.ports import ReservedPort
+from raftkv.tools.local.process import START_SECONDS, text_from, wait_until
 from raftkv.wire.etcd import rpc_pb2 as etcd
 from raftkv.wire.raft_pb2 import StatusReply
 

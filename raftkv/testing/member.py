@@ -6,11 +6,11 @@ import socket
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from raftkv.local.calls import LocalMember
-from raftkv.local.forks import private_connection
-from raftkv.local.launcher import Program, node_launcher
-from raftkv.local.ports import ReservedPort
-from raftkv.local.process import START_SECONDS, Process
+from raftkv.tools.local.calls import LocalMember
+from raftkv.tools.local.forks import private_connection
+from raftkv.tools.local.launcher import Program, node_launcher
+from raftkv.tools.local.ports import ReservedPort
+from raftkv.tools.local.process import START_SECONDS, Process
 
 
 class Node(LocalMember):

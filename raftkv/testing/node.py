@@ -15,11 +15,12 @@ import weakref
 from contextlib import suppress
 from typing import Any
 
-from raftkv.cli import node
-from raftkv.local.launcher import input_socket
-from raftkv.rpc import stream, timed_waits
-from raftkv.rpc.sockets import connecting
-from raftkv.rpc.sockets.system import shut_down
+from raftkv.common.rpc import stream
+from raftkv.common.rpc.sockets import connecting
+from raftkv.common.system import timed_waits
+from raftkv.common.system.sockets import shut_down
+from raftkv.tools.daemon import main as node
+from raftkv.tools.local.launcher import input_socket
 
 
 class Links:

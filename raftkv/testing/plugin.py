@@ -217,7 +217,7 @@ def _options(request: pytest.FixtureRequest, common: dict[str, Any]) -> dict[str
 
 
 def _new_cluster(options: dict[str, Any]) -> RaftCluster:
-    from raftkv.local.launcher import node_launcher
+    from raftkv.tools.local.launcher import node_launcher
 
     node_launcher()  # call this first: the launcher's process starts up during the next import
     from raftkv.testing.cluster import RaftCluster

@@ -20,8 +20,8 @@ from pathlib import Path
 from typing import Final
 
 from raftkv.client.access.isolation import POLL_S, START_REQUEST, START_RESULT, VARIABLE, Isolation
-from raftkv.local.ports import ReservedPort
-from raftkv.rpc import timed_waits
+from raftkv.common.system import timed_waits
+from raftkv.tools.local.ports import ReservedPort
 
 _BOOT: Final = (
     "import sys; sys.path[:] = [*filter(None, sys.path), *sys.argv[1:]]; "
@@ -99,7 +99,7 @@ def serve() -> None:
 def _start_cluster(port: ReservedPort, cleanup: ExitStack) -> str:
     """Start a cluster of one node. Returns the reason of a failure, or an empty text."""
     try:
-        from raftkv.local.launcher import node_launcher
+        from raftkv.tools.local.launcher import node_launcher
 
         node_launcher()  # call this first: the launcher's process starts up during the next import
         from raftkv.testing.cluster import RaftCluster

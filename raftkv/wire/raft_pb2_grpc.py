@@ -182,7 +182,7 @@ class RaftNodeServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def CompareState(self, request, context):
-        """Between members: asks for the hash of the recipient's state at a log index (raftkv/replica/comparison.py).
+        """Between members: asks for the hash of the recipient's state at a log index (raftkv/core/replica/comparison.py).
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -196,7 +196,7 @@ class RaftNodeServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Introduce(self, request, context):
-        """Between members: each tells the other its name, and where it serves clients (raftkv/server/directory.py).
+        """Between members: each tells the other its name, and where it serves clients (raftkv/server/services/membership/profiles.py).
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -221,7 +221,7 @@ class RaftNodeServicer(object):
 
     def Relay(self, request_iterator, context):
         """Between members: a follower passes a client's call on to the leader, because the call has the header raftkv-relay
-        (raftkv/api/relay). The leader checks the client's own rights.
+        (raftkv/server/api/relay). The leader checks the client's own rights.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

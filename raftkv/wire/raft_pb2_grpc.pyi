@@ -101,7 +101,7 @@ class RaftNodeStub:
         raftkv.wire.raft_pb2.CompareStateRequest,
         raftkv.wire.raft_pb2.CompareStateReply,
     ]
-    """Between members: asks for the hash of the recipient's state at a log index (raftkv/replica/comparison.py)."""
+    """Between members: asks for the hash of the recipient's state at a log index (raftkv/core/replica/comparison.py)."""
 
     Identify: grpc.UnaryUnaryMultiCallable[
         raftkv.wire.raft_pb2.IdentifyRequest,
@@ -113,7 +113,7 @@ class RaftNodeStub:
         raftkv.wire.raft_pb2.Introduction,
         raftkv.wire.raft_pb2.Introduction,
     ]
-    """Between members: each tells the other its name, and where it serves clients (raftkv/server/directory.py)."""
+    """Between members: each tells the other its name, and where it serves clients (raftkv/server/services/membership/profiles.py)."""
 
     TransferLeadership: grpc.UnaryUnaryMultiCallable[
         raftkv.wire.raft_pb2.TransferLeadershipRequest,
@@ -137,7 +137,7 @@ class RaftNodeStub:
         raftkv.wire.raft_pb2.RelayReply,
     ]
     """Between members: a follower passes a client's call on to the leader, because the call has the header raftkv-relay
-    (raftkv/api/relay). The leader checks the client's own rights.
+    (raftkv/server/api/relay). The leader checks the client's own rights.
     """
 
     Found: grpc.UnaryUnaryMultiCallable[
@@ -226,7 +226,7 @@ class RaftNodeAsyncStub:
         raftkv.wire.raft_pb2.CompareStateRequest,
         raftkv.wire.raft_pb2.CompareStateReply,
     ]
-    """Between members: asks for the hash of the recipient's state at a log index (raftkv/replica/comparison.py)."""
+    """Between members: asks for the hash of the recipient's state at a log index (raftkv/core/replica/comparison.py)."""
 
     Identify: grpc.aio.UnaryUnaryMultiCallable[
         raftkv.wire.raft_pb2.IdentifyRequest,
@@ -238,7 +238,7 @@ class RaftNodeAsyncStub:
         raftkv.wire.raft_pb2.Introduction,
         raftkv.wire.raft_pb2.Introduction,
     ]
-    """Between members: each tells the other its name, and where it serves clients (raftkv/server/directory.py)."""
+    """Between members: each tells the other its name, and where it serves clients (raftkv/server/services/membership/profiles.py)."""
 
     TransferLeadership: grpc.aio.UnaryUnaryMultiCallable[
         raftkv.wire.raft_pb2.TransferLeadershipRequest,
@@ -262,7 +262,7 @@ class RaftNodeAsyncStub:
         raftkv.wire.raft_pb2.RelayReply,
     ]
     """Between members: a follower passes a client's call on to the leader, because the call has the header raftkv-relay
-    (raftkv/api/relay). The leader checks the client's own rights.
+    (raftkv/server/api/relay). The leader checks the client's own rights.
     """
 
     Found: grpc.aio.UnaryUnaryMultiCallable[
@@ -373,7 +373,7 @@ class RaftNodeServicer(metaclass=abc.ABCMeta):
         request: raftkv.wire.raft_pb2.CompareStateRequest,
         context: _ServicerContext,
     ) -> typing.Union[raftkv.wire.raft_pb2.CompareStateReply, collections.abc.Awaitable[raftkv.wire.raft_pb2.CompareStateReply]]:
-        """Between members: asks for the hash of the recipient's state at a log index (raftkv/replica/comparison.py)."""
+        """Between members: asks for the hash of the recipient's state at a log index (raftkv/core/replica/comparison.py)."""
 
     @abc.abstractmethod
     def Identify(
@@ -389,7 +389,7 @@ class RaftNodeServicer(metaclass=abc.ABCMeta):
         request: raftkv.wire.raft_pb2.Introduction,
         context: _ServicerContext,
     ) -> typing.Union[raftkv.wire.raft_pb2.Introduction, collections.abc.Awaitable[raftkv.wire.raft_pb2.Introduction]]:
-        """Between members: each tells the other its name, and where it serves clients (raftkv/server/directory.py)."""
+        """Between members: each tells the other its name, and where it serves clients (raftkv/server/services/membership/profiles.py)."""
 
     @abc.abstractmethod
     def TransferLeadership(
@@ -419,7 +419,7 @@ class RaftNodeServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[collections.abc.Iterator[raftkv.wire.raft_pb2.RelayReply], collections.abc.AsyncIterator[raftkv.wire.raft_pb2.RelayReply]]:
         """Between members: a follower passes a client's call on to the leader, because the call has the header raftkv-relay
-        (raftkv/api/relay). The leader checks the client's own rights.
+        (raftkv/server/api/relay). The leader checks the client's own rights.
         """
 
     @abc.abstractmethod

@@ -86,7 +86,7 @@ def up(size: int, has_tls: bool) -> None:
         raise Failure(f"the cluster in {where} has no TLS: choose another size, or BACKUP its data and delete it")
     cluster.directory.mkdir(parents=True, exist_ok=True)
     if has_tls and cluster.ca is None:
-        from raftkv.local.certificates import make_certificate
+        from raftkv.tools.local.certificates import make_certificate
 
         make_certificate(cluster.directory)
     CURRENT.unlink(missing_ok=True)
@@ -190,7 +190,7 @@ def nodes_outside(cluster: Cluster, seconds: float) -> list[Node]:
 def client_of(cluster: Cluster, seconds: float) -> Iterator[Client]:
     """A client whose errors are raised as Failure."""
     from raftkv import Client, Error  # as above
-    from raftkv.cli.arguments import Parser, access_in, add_access
+    from raftkv.tools.console.arguments import Parser, access_in, add_access
 
     parser = Parser()
     add_access(parser)

@@ -17,7 +17,7 @@ from typing import Final
 ROOT: Final = Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(ROOT))  # stopping a cluster needs nothing installed
 
-from raftkv.local.process import STOP_SECONDS, NodeProcess, process_state, wait_until  # noqa: E402
+from raftkv.tools.local.process import STOP_SECONDS, NodeProcess, process_state, wait_until  # noqa: E402
 
 DATA: Final = ROOT / "data"
 CURRENT: Final = DATA / "current"
@@ -103,7 +103,7 @@ class Cluster:
         """The nodes' settings as environment variables, besides config.ini."""
         if self.ca is None:
             return {}
-        from raftkv.local.certificates import tls_settings  # not at the top: stopping a cluster needs no packages
+        from raftkv.tools.local.certificates import tls_settings  # not at the top: stopping a cluster needs no packages
 
         return {f"RAFTKV_{key}": value for key, value in tls_settings(self.ca).items()}
 

@@ -1,7 +1,7 @@
 """Ends a script silently if Ctrl-C comes while it is still being imported.
 
 It has to be imported first. A script that has done its imports calls `from_now_on_raise`. This is a small copy of
-raftkv/cli/startup.py, since these scripts run where nothing is installed.
+raftkv/tools/console/startup.py, since these scripts run where nothing is installed.
 """
 
 from __future__ import annotations

@@ -10,11 +10,19 @@ from io import BytesIO
 from zipfile import ZIP_DEFLATED, ZipFile, ZipInfo
 
 from raftkv.lab.part2.cluster import LEASES, STAGES
-from raftkv.view.document import document
+from raftkv.server.web.document import document
 from scripts.website.playground_site import ROOT, VERSION, npm_package
 
 LAB = ROOT / "raftkv/lab"
-MODULES = ("__init__.py", "version.py", "view/__init__.py", "view/rules.py", "lab/*.py", "lab/part2/*.*")
+MODULES = (
+    "__init__.py",
+    "version.py",
+    "server/__init__.py",
+    "server/web/__init__.py",
+    "server/web/rules.py",
+    "lab/*.py",
+    "lab/part2/*.*",
+)
 ACE_VERSION = "1.45.2"
 ACE_SHA512 = "a0IADaETGBnBW5CIkniUJn7F+NyTuHWKqlv1A8FXaMmFflJsMGnU3TzkiyslInqIZ3odfcVKOdXBGIKBefzFDA=="
 """Of the editor's package: `npm view ace-builds@ACE_VERSION dist.integrity`. Ace needs no bundler."""
@@ -26,7 +34,7 @@ def lab_files() -> dict[str, bytes]:
     """Path -> content. All but the page lie in a folder named by their hash, so that a cache can't mix two builds."""
     files = {path.name: path.read_bytes() for path in sorted(LAB.glob("page/*.js"))}
     files |= _editor()
-    files["lab.css"] += (ROOT / "raftkv/view/page/page.css").read_bytes() + (LAB / "page/lab.css").read_bytes()
+    files["lab.css"] += (ROOT / "raftkv/server/web/page/page.css").read_bytes() + (LAB / "page/lab.css").read_bytes()
     files["lab.zip"] = _code()
     # Not .html, to which `mkdocs serve` would add a script.
     files["story.txt"] = document("recording", "@recording@", title="raftkv lab").encode()

@@ -9,7 +9,7 @@ import tarfile
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from raftkv.playground.document import page
+from raftkv.tools.playground.document import page
 
 ROOT = Path(__file__).resolve().parents[2]
 VERSION = "314.0.8"

@@ -3,7 +3,7 @@
 // Material makes each word of a query a prefix. That bypasses lunr's stemmer and stop words, so the "I" and "a" of a
 // question match nearly every heading. No setting changes this. This file looks up each word in lunr's index by its
 // stem, and ranks the sections with BM25F. Only the last word, which the reader may still be typing, is also a prefix.
-// tests/manual/search.py shows the results.
+// tests/repository/manual/search.py shows the results.
 (() => {
   "use strict";
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from raftkv.state.coordination.job_times import RecentQueues
-from tests.ageing import probe
-from tests.ageing.check import ALLOWED_GROWTH, count_series, problems_in
+from raftkv.core.state.coordination.job_times import RecentQueues
+from tests.harness.ageing import probe
+from tests.harness.ageing.check import ALLOWED_GROWTH, count_series, problems_in
 from tests.support.long_tests import quick_test
 
 pytestmark = quick_test

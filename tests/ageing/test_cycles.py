@@ -9,10 +9,10 @@ from collections import Counter
 import pytest
 
 from raftkv import NotApplied
-from tests.ageing import bare_visits as bare
-from tests.ageing import probe, visits
-from tests.ageing.resident import Resident
-from tests.ageing.sites import open_site
+from tests.harness.ageing import bare_visits as bare
+from tests.harness.ageing import probe, visits
+from tests.harness.ageing.resident import Resident
+from tests.harness.ageing.sites import open_site
 from tests.support.long_tests import slow_test
 from tests.support.platforms import needs_linux
 from tests.support.processes import wait_until

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from raftkv.view.document import document
-from tests.browser.chromium import PROGRAM, Browser
+from raftkv.server.web.document import document
+from tests.harness.browser.chromium import PROGRAM, Browser
 
 
 @pytest.fixture(scope="session")

@@ -8,11 +8,11 @@ import pytest
 
 from raftkv.lab.part2.skeleton import extended
 from raftkv.lab.verdict import check
-from tests.browser.controls import click, wait_for_text
-from tests.browser.lab import EDITOR, build, verdict, write
-from tests.browser.playground import static_server
-from tests.lab.part2 import samples as part2
-from tests.lab.samples import ONE_PAGE, WRONG, at_start, before, edited
+from tests.harness.browser.controls import click, wait_for_text
+from tests.harness.browser.lab import EDITOR, build, verdict, write
+from tests.harness.browser.playground import static_server
+from tests.modules.lab.part2 import samples as part2
+from tests.modules.lab.samples import ONE_PAGE, WRONG, at_start, before, edited
 from tests.support.long_tests import long_test
 
 pytestmark = [long_test, pytest.mark.timeout(900)]

@@ -7,8 +7,8 @@ from threading import Thread
 
 import pytest
 
-from raftkv.view.document import document, security_headers
-from tests.browser.moments import log, member, moment
+from raftkv.server.web.document import document, security_headers
+from tests.harness.browser.moments import log, member, moment
 from tests.support.long_tests import slow_test
 
 MEMBERS = [member(n, term=7, leader=3) for n in (1, 2, 3)]

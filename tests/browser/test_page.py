@@ -5,10 +5,10 @@ from itertools import combinations, pairwise
 
 import pytest
 
-from raftkv.view.document import document
-from raftkv.view.moment import EVENT_KINDS
+from raftkv.server.web.document import document
+from raftkv.server.web.moment import EVENT_KINDS
 from tests.browser.conftest import accept
-from tests.browser.moments import event, log, member, moment, traffic
+from tests.harness.browser.moments import event, log, member, moment, traffic
 from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import ROOT
 
@@ -252,7 +252,7 @@ def test_selected_event_is_explained_by_its_rule_and_its_code(show):
 
     assert "Candidates 1" in explained
     assert "paper, 5.2" in explained
-    assert "raftkv/raft/elections.py:" in explained
+    assert "raftkv/core/raft/elections.py:" in explained
     assert "def start_election(member: Member" in explained
     assert "the voter has voted for 3" in refusal
     assert "RequestVote 2" in refusal

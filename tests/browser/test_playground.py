@@ -5,12 +5,12 @@ import shutil
 
 import pytest
 
-from raftkv.playground.lessons.course import LESSONS
+from raftkv.tools.playground.lessons.course import LESSONS
 from scripts.website.playground_site import site_files
-from tests.browser.controls import click, wait_for_text
-from tests.browser.playground import FAST, STATE_AT_REST, local_command, static_server, take_course
 from tests.browser.test_page import AXE
-from tests.playground.learner import BROKEN, Learner
+from tests.harness.browser.controls import click, wait_for_text
+from tests.harness.browser.playground import FAST, STATE_AT_REST, local_command, static_server, take_course
+from tests.modules.tools.playground.learner import BROKEN, Learner
 from tests.support.long_tests import long_test
 
 pytestmark = [long_test, pytest.mark.timeout(900)]

@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.simulation.plan import draw
-from tests.simulation.recording import Recording
-from tests.simulation.simulation import Simulation
+from tests.harness.simulation.plan import draw
+from tests.harness.simulation.recording import Recording
+from tests.harness.simulation.simulation import Simulation
 from tests.support.long_tests import long_test
 
 pytestmark = long_test
@@ -57,7 +57,7 @@ def test_reader_can_step_back_and_forth_in_time(replay):
         if "leads" in replay.run("document.querySelector('#explanation h2').textContent"):
             break
     assert headline(replay) == leading
-    assert "raftkv/raft/elections.py" in replay.run("document.getElementById('explanation').textContent")
+    assert "raftkv/core/raft/elections.py" in replay.run("document.getElementById('explanation').textContent")
     replay.wait_for("document.getElementById('memory').textContent.includes('role: Candidate → Leader')")
 
 

@@ -9,8 +9,8 @@ import pytest
 
 from raftkv.testing import RaftCluster
 from raftkv.wire.etcd import rpc_pb2 as etcd
-from tests.browser.controls import click, wait_for_text
 from tests.browser.test_page import AXE
+from tests.harness.browser.controls import click, wait_for_text
 from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import wait_until
 from tests.support.settings import STEADY

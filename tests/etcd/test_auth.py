@@ -11,7 +11,7 @@ import pytest
 
 from raftkv import Client
 from raftkv.wire.etcd import rpc_pb2 as rpc
-from tests.etcd.comparison import ETCD, Reference, Server, etcdctl
+from tests.harness.etcd.comparison import ETCD, Reference, Server, etcdctl
 from tests.support.auth_requests import random_auth_request
 from tests.support.long_tests import LONG, slow_test
 from tests.support.processes import Cluster, wait_until

@@ -1,7 +1,7 @@
 """The clients of etcd that people use, with the examples of their own documentation.
 
-Each is a program below tests/etcd/programs that gets the addresses of the nodes and fails if a response is not as
-documented. `scripts/install_clients.sh` installs what they need.
+Each is a program below tests/harness/etcd/programs that gets the addresses of the nodes and fails if a response is not
+as documented. `scripts/install_clients.sh` installs what they need.
 """
 
 import json
@@ -13,7 +13,7 @@ import pytest
 from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import ROOT, run
 
-PROGRAMS = ROOT / "tests" / "etcd" / "programs"
+PROGRAMS = ROOT / "tests/harness/etcd/programs"
 CLIENTS = ROOT / ".venv-clients"
 HINT = "is not there: scripts/install_clients.sh"
 

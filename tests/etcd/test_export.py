@@ -6,9 +6,9 @@ from contextlib import closing
 import pytest
 
 from raftkv.wire.etcd import rpc_pb2 as rpc
-from tests.etcd.bolt_rules import check_database
-from tests.etcd.comparison import Reference, Server
-from tests.etcd.snapshots import ALL, write_at_random
+from tests.harness.etcd.bolt_rules import check_database
+from tests.harness.etcd.comparison import Reference, Server
+from tests.harness.etcd.snapshots import ALL, write_at_random
 from tests.support.etcd_program import ETCD_35, Machine, needs_etcd_35
 from tests.support.long_tests import LONG, slow_test
 from tests.support.processes import Cluster

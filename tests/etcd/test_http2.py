@@ -9,8 +9,8 @@ import urllib.request
 import hpack
 import pytest
 
-from raftkv.rpc import frames
-from raftkv.rpc.frames import END_HEADERS, END_STREAM, frame
+from raftkv.common.rpc import frames
+from raftkv.common.rpc.frames import END_HEADERS, END_STREAM, frame
 from tests.etcd.test_http import post
 from tests.support.bare_rpc import Bare
 from tests.support.long_tests import slow_test

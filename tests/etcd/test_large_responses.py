@@ -14,12 +14,12 @@ import pytest
 from google.protobuf import json_format
 
 from raftkv import Get, Put
-from raftkv.api.etcd.large_responses import LargeResponseSender
-from raftkv.local.ports import ReservedPort
-from raftkv.server.budgets import ResponseBudget
-from raftkv.state.etcd import responses
-from raftkv.state.etcd.transactions import transact
+from raftkv.core.state.etcd import responses
+from raftkv.core.state.etcd.transactions import transact
+from raftkv.server.api.etcd.large_responses import LargeResponseSender
+from raftkv.server.services.admission.budgets import ResponseBudget
 from raftkv.testing import RaftCluster
+from raftkv.tools.local.ports import ReservedPort
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.raft_pb2_grpc import RaftNodeStub

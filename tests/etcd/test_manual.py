@@ -8,7 +8,7 @@ import pytest
 
 from raftkv import Client
 from raftkv.wire.etcd import rpc_pb2 as rpc
-from tests.etcd.comparison import ETCD, Reference
+from tests.harness.etcd.comparison import ETCD, Reference
 from tests.support.etcd_calls import Calls
 from tests.support.etcd_program import Machine
 from tests.support.long_tests import slow_test

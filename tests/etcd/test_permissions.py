@@ -9,8 +9,8 @@ from contextlib import ExitStack, closing
 import pytest
 
 from raftkv.wire.etcd import rpc_pb2 as rpc
-from tests.api.access.test_random_requests import LETTERS, Requests
-from tests.etcd.comparison import ETCD, Reference, Server
+from tests.harness.etcd.comparison import ETCD, Reference, Server
+from tests.modules.server.api.auth.test_random_requests import LETTERS, Requests
 from tests.support.long_tests import LONG, slow_test
 from tests.support.processes import Cluster
 

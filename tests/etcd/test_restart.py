@@ -9,9 +9,9 @@ from contextlib import closing
 import grpc
 import pytest
 
-from raftkv.rpc import frames
+from raftkv.common.rpc import frames
 from raftkv.wire.etcd import rpc_pb2 as rpc
-from tests.etcd.restarts import MISSING, restart_under_etcd_clients
+from tests.harness.etcd.restarts import MISSING, restart_under_etcd_clients
 from tests.support.bare_rpc import Bare, message
 from tests.support.etcd_calls import Calls, Watching
 from tests.support.long_tests import long_test, slow_test

@@ -7,8 +7,8 @@ import pytest
 
 from raftkv.__main__ import main
 from raftkv.wire.etcd import rpc_pb2 as rpc
-from tests.etcd.comparison import ETCD, Reference, Server
-from tests.etcd.snapshots import SAMPLES, add_users, log_in, responses_of, save, unpacked, write_at_random
+from tests.harness.etcd.comparison import ETCD, Reference, Server
+from tests.harness.etcd.snapshots import SAMPLES, add_users, log_in, responses_of, save, unpacked, write_at_random
 from tests.support.long_tests import LONG, slow_test
 from tests.support.processes import Cluster, wait_until
 from tests.support.settings import STEADY

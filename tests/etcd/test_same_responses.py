@@ -7,8 +7,8 @@ import shutil
 import pytest
 
 from raftkv.wire.etcd import rpc_pb2 as rpc
-from tests.etcd.comparison import ETCD, Reference, Server, compare, etcdctl
-from tests.etcd.generator import Generator
+from tests.harness.etcd.comparison import ETCD, Reference, Server, compare, etcdctl
+from tests.harness.etcd.generator import Generator
 from tests.support.long_tests import LONG, slow_test, slow_variants
 from tests.support.processes import Cluster
 

@@ -4,12 +4,12 @@ from copy import deepcopy
 
 import pytest
 
-from raftkv.protocol.cluster_ids import with_origin
-from tests.explorer import checks
-from tests.explorer.cli import main
-from tests.explorer.former_rules import FORMER_RULES
-from tests.explorer.search import BEGINNINGS, PROGRAMS, Found, Setting, explore, quietly, wander
-from tests.explorer.site import Site
+from raftkv.common.protocol.cluster_ids import with_origin
+from tests.harness.explorer import checks
+from tests.harness.explorer.cli import main
+from tests.harness.explorer.former_rules import FORMER_RULES
+from tests.harness.explorer.search import BEGINNINGS, PROGRAMS, Found, Setting, explore, quietly, wander
+from tests.harness.explorer.site import Site
 from tests.support.compiled import plain_only
 from tests.support.long_tests import quick_test, slow_test, slow_variants
 

@@ -1,14 +1,1 @@
-"""Fuzzing of the parsers that raftkv has itself.
-
-A target is a module with two functions. `examples()` returns valid inputs to begin with. `check(data)` gives any bytes
-to the parsers, and raises if they fail in another way than they promise, or if they disagree with a reference.
-"""
-
-TARGETS = {
-    "http2": "tests.fuzz.connections",
-    "hpack": "tests.fuzz.header_blocks",
-    "protobuf": "tests.fuzz.protobuf_codecs",
-    "files": "tests.fuzz.files",
-    "bbolt": "tests.fuzz.databases",
-}
-"""Name -> module."""
+"""Runs the targets of the fuzzer on their examples (tests/harness/fuzz)."""

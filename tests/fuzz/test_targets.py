@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from tests.fuzz import TARGETS, files
+from tests.harness.fuzz import TARGETS, files
 from tests.support.long_tests import LONG, quick_test, slow_variants
 
 pytestmark = quick_test

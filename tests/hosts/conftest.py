@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.hosts.cache import HERE, NoHosts
-from tests.hosts.cluster import FORMS, Cluster
-from tests.hosts.hosts import Network
+from tests.harness.hosts.cache import HERE, NoHosts
+from tests.harness.hosts.cluster import FORMS, Cluster
+from tests.harness.hosts.hosts import Network
 from tests.support.tiers import is_named
 
 

@@ -9,13 +9,13 @@ import zipfile
 import pytest
 
 from raftkv import __version__
-from tests.hosts.cache import release, this_tree
-from tests.hosts.images import IMAGE, OLD_IMAGE
-from tests.hosts.manual import commands
+from tests.harness.hosts.cache import release, this_tree
+from tests.harness.hosts.images import IMAGE, OLD_IMAGE
+from tests.harness.hosts.manual import commands
+from tests.harness.hosts.writer import Writer
 from tests.hosts.test_certificates import COPY_THE_PROFILE, check_is_locked_out
 from tests.hosts.test_machine_command import recover
 from tests.hosts.test_restarts import PORT_OF_SSH, TYPO
-from tests.hosts.writer import Writer
 from tests.support.long_tests import long_test
 from tests.support.processes import wait_until
 from tests.support.releases import LAST_RELEASE, RELEASES
@@ -126,7 +126,7 @@ def test_only_machine_is_replaced(cluster):
 def are_new(cluster):
     """By the environment of each running node, since this tree may still have the number of the last release."""
     pairs = zip(cluster.hosts, cluster.processes(), strict=True)
-    return {host.succeeds(f"$(cut -d '' -f 1 /proc/{id}/cmdline) -m raftkv.cli.cluster.apply") for host, id in pairs}
+    return {host.succeeds(f"$(cut -d '' -f 1 /proc/{id}/cmdline) -m raftkv.tools.deploy.apply") for host, id in pairs}
 
 
 @only_systemd
@@ -274,7 +274,7 @@ def test_broken_package_is_taken_back_and_a_hanging_run_loses_its_lock(cluster):
         path = cluster.admin.directory / this_tree().wheel.name
         with zipfile.ZipFile(this_tree().wheel) as good, zipfile.ZipFile(path, "w") as bad:
             for name in good.namelist():
-                bad.writestr(name, good.read(name) + code.encode() * (name == "raftkv/cli/node.py"))
+                bad.writestr(name, good.read(name) + code.encode() * (name == "raftkv/tools/daemon/main.py"))
         return f"--package {path.name}"
 
     cluster.set_up(size=1)

@@ -1,7 +1,7 @@
 """The steps of docs/operating/certificates.md cost no call and no restart."""
 
-from tests.hosts.manual import commands
-from tests.hosts.writer import Writer
+from tests.harness.hosts.manual import commands
+from tests.harness.hosts.writer import Writer
 from tests.support.long_tests import long_test
 from tests.support.processes import wait_until
 

@@ -5,8 +5,8 @@ import shutil
 
 import pytest
 
-from tests.hosts.images import IMAGE
-from tests.hosts.manual import commands
+from tests.harness.hosts.images import IMAGE
+from tests.harness.hosts.manual import commands
 from tests.support.long_tests import long_test
 from tests.support.processes import ROOT
 

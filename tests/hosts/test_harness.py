@@ -25,7 +25,7 @@ def test_host_reboots_while_a_command_runs_in_it(network):
 
 def test_killed_run_leaves_nothing_and_spares_another(network):
     host = network.host(1).boot()
-    program = """from tests.hosts.hosts import Network
+    program = """from tests.harness.hosts.hosts import Network
 with Network() as other:
     other.host(1).boot()
     input(f"{other.directory.name}\\n")"""

@@ -7,10 +7,10 @@ import shutil
 import pytest
 import yaml
 
-from tests.hosts.hosts import Network
-from tests.hosts.images import IMAGE
-from tests.hosts.kubernetes import KUBECTL, ROLLED_OUT, Kubernetes
-from tests.hosts.manual import blocks
+from tests.harness.hosts.hosts import Network
+from tests.harness.hosts.images import IMAGE
+from tests.harness.hosts.kubernetes import KUBECTL, ROLLED_OUT, Kubernetes
+from tests.harness.hosts.manual import blocks
 from tests.support.certificates import Authority
 from tests.support.helm import HELM, issue, needs_helm
 from tests.support.long_tests import long_test
@@ -47,7 +47,7 @@ class WithHelm(Kubernetes):
         super().__init__(network)
         self.authority = Authority(folder)
         shutil.copy(HELM, network.share)
-        for name in "deploy", "raftkv/cli/cluster/scripts":
+        for name in "deploy", "raftkv/tools/deploy/scripts":
             shutil.copytree(ROOT / name, network.share / name)
         self.run("ln -s /mnt/share/helm /usr/local/bin; ln -s /mnt/share/deploy .")
         self.apply(CERTIFICATES)

@@ -6,11 +6,11 @@ from datetime import datetime
 
 import pytest
 
-from tests.hosts.cache import release
-from tests.hosts.hosts import Network
-from tests.hosts.images import IMAGE, OLD_IMAGE
-from tests.hosts.kubernetes import KUBECTL, ROLLED_OUT, Kubernetes
-from tests.hosts.manual import blocks
+from tests.harness.hosts.cache import release
+from tests.harness.hosts.hosts import Network
+from tests.harness.hosts.images import IMAGE, OLD_IMAGE
+from tests.harness.hosts.kubernetes import KUBECTL, ROLLED_OUT, Kubernetes
+from tests.harness.hosts.manual import blocks
 from tests.support.long_tests import long_test
 
 pytestmark = long_test

@@ -2,8 +2,8 @@
 
 import re
 
-from tests.hosts.cache import execute
-from tests.hosts.writer import Writer
+from tests.harness.hosts.cache import execute
+from tests.harness.hosts.writer import Writer
 from tests.support.long_tests import long_test
 
 pytestmark = long_test

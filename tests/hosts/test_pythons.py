@@ -2,10 +2,10 @@
 
 import pytest
 
-from tests.hosts.cache import dependencies, other_python, release, this_tree
-from tests.hosts.manual import commands
+from tests.harness.hosts.cache import dependencies, other_python, release, this_tree
+from tests.harness.hosts.manual import commands
+from tests.harness.hosts.writer import Writer
 from tests.hosts.test_apply import apply, follow, gather_wheels, set_common, steps_in
-from tests.hosts.writer import Writer
 from tests.support.long_tests import long_test
 
 pytestmark = [long_test, pytest.mark.parametrize("form", ["systemd"])]

@@ -4,8 +4,8 @@ import re
 
 import pytest
 
-from tests.hosts.manual import blocks
-from tests.hosts.writer import Writer
+from tests.harness.hosts.manual import blocks
+from tests.harness.hosts.writer import Writer
 from tests.support.long_tests import long_test
 
 REPORT, FROM_SURVIVOR = blocks("lost-majority.md", "Recover the cluster")

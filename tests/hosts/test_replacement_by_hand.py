@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from tests.hosts.writer import Writer
+from tests.harness.hosts.writer import Writer
 from tests.support.long_tests import long_test
 
 pytestmark = [long_test, pytest.mark.parametrize("form", ["systemd"])]

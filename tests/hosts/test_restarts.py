@@ -2,10 +2,10 @@
 
 import shutil
 
-from tests.hosts.cache import this_tree
-from tests.hosts.images import IMAGE
-from tests.hosts.manual import blocks
-from tests.hosts.writer import Writer
+from tests.harness.hosts.cache import this_tree
+from tests.harness.hosts.images import IMAGE
+from tests.harness.hosts.manual import blocks
+from tests.harness.hosts.writer import Writer
 from tests.support.long_tests import long_test
 from tests.support.processes import wait_until
 

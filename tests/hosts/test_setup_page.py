@@ -6,10 +6,10 @@ import shlex
 
 import pytest
 
-from tests.hosts.cluster import FORMS, Cluster
-from tests.hosts.hosts import Network
-from tests.hosts.manual import PAGES, commands
-from tests.hosts.writer import Writer
+from tests.harness.hosts.cluster import FORMS, Cluster
+from tests.harness.hosts.hosts import Network
+from tests.harness.hosts.manual import PAGES, commands
+from tests.harness.hosts.writer import Writer
 from tests.support.pages import write_programs
 from tests.support.processes import wait_until
 
@@ -19,8 +19,8 @@ ADD_APPLICATION, WORKER, TASK, DOCTOR = commands("setup.md", "Run a task")
 ASK_FOR_THE_ID = """
 import sys
 from raftkv.client.access.access import Access, make_access
-from raftkv.local.calls import NoResponse, call
-from raftkv.peers.membership import JOINING, MEMBER_HEADER
+from raftkv.tools.local.calls import NoResponse, call
+from raftkv.server.peers.membership import JOINING, MEMBER_HEADER
 from raftkv.wire.raft_pb2 import StatusReply, StatusRequest
 
 port, ca, *names = sys.argv[1:]

@@ -5,9 +5,9 @@ import shlex
 import pytest
 import yaml
 
-from tests.hosts.hosts import Network
-from tests.hosts.images import IMAGE, OLD_IMAGE, archive, boot_with_images
-from tests.hosts.manual import blocks
+from tests.harness.hosts.hosts import Network
+from tests.harness.hosts.images import IMAGE, OLD_IMAGE, archive, boot_with_images
+from tests.harness.hosts.manual import blocks
 from tests.support.long_tests import long_test
 from tests.support.processes import wait_until
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from tests.hosts.cache import HERE, release, this_tree
-from tests.hosts.manual import commands
+from tests.harness.hosts.cache import HERE, release, this_tree
+from tests.harness.hosts.manual import commands
+from tests.harness.hosts.writer import Writer
 from tests.hosts.test_apply import apply, are_new, gather_wheels, set_common
-from tests.hosts.writer import Writer
 from tests.support.long_tests import long_test
 from tests.support.releases import LAST_RELEASE
 

@@ -6,7 +6,7 @@ import shutil
 
 import pytest
 
-from tests.hosts.manual import commands
+from tests.harness.hosts.manual import commands
 from tests.support.long_tests import long_test
 from tests.support.processes import ROOT
 

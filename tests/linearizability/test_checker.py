@@ -12,11 +12,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.linearizability import brute_force
-from tests.linearizability.checker import check, main
-from tests.linearizability.generated import Shape, correct, with_a_lie, with_any_responses
-from tests.linearizability.history import Kind, Operation, Outcome, dump
-from tests.linearizability.verdict import Violation
+from tests.harness.linearizability import brute_force
+from tests.harness.linearizability.checker import check, main
+from tests.harness.linearizability.generated import Shape, correct, with_a_lie, with_any_responses
+from tests.harness.linearizability.history import Kind, Operation, Outcome, dump
+from tests.harness.linearizability.verdict import Violation
 from tests.support.long_tests import LONG, long_test
 
 

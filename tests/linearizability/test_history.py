@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.linearizability.history import BadHistory, Kind, Operation, Outcome, Recorder, dump, load
+from tests.harness.linearizability.history import BadHistory, Kind, Operation, Outcome, Recorder, dump, load
 from tests.support.long_tests import quick_test
 
 pytestmark = quick_test

@@ -10,10 +10,10 @@ from itertools import pairwise
 
 import pytest
 
-from tests.linearizability.checker import check
-from tests.linearizability.generated import Shape, correct
-from tests.linearizability.history import Kind, Operation, Outcome
-from tests.linearizability.timeline import draw
+from tests.harness.linearizability.checker import check
+from tests.harness.linearizability.generated import Shape, correct
+from tests.harness.linearizability.history import Kind, Operation, Outcome
+from tests.harness.linearizability.timeline import draw
 from tests.support.long_tests import slow_test
 
 STALE_READ = [

@@ -1,1 +1,1 @@
-"""Bugs put into the code by name, to see that the tests notice them: see mutant.py, and docs/maintaining/testing.md."""
+"""Checks that each mutant still applies, and tests their runner (tests/harness/mutants)."""

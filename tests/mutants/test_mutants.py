@@ -7,12 +7,12 @@ from dataclasses import replace
 
 import pytest
 
-from tests.mutants import runner
-from tests.mutants.catalogue import MUTANTS, find
-from tests.mutants.cli import main, summarize
-from tests.mutants.mutant import ROOT, Mutant, Patch
-from tests.mutants.records import Records
-from tests.mutants.runner import Verdict, confirm, judge, layer_of, workers
+from tests.harness.mutants import runner
+from tests.harness.mutants.catalogue import MUTANTS, find
+from tests.harness.mutants.cli import main, summarize
+from tests.harness.mutants.mutant import ROOT, Mutant, Patch
+from tests.harness.mutants.records import Records
+from tests.harness.mutants.runner import Verdict, confirm, judge, layer_of, workers
 from tests.support.long_tests import LONG, quick_test, slow_test
 
 KILLED_BY = {"an entry of an earlier term commits by counting": ["paper"]}
@@ -44,7 +44,7 @@ def other(n):
 HARMLESS = Mutant(
     "harmless",
     (Patch("client/runtime/clock.py", "now", "return", "pass\nreturn"),),
-    ("tests/raft/tracker/test_lease.py",),
+    ("tests/modules/core/raft/tracker/test_lease.py",),
 )
 
 
@@ -135,7 +135,7 @@ def test_a_mutant_that_no_test_notices_survives(worker) -> None:
 
 @slow_test
 def test_tests_that_cannot_run_kill_no_mutant(worker) -> None:
-    breaks_the_import = Patch("raft/tracker/lease.py", "", "from __future__ import", "from nowhere import")
+    breaks_the_import = Patch("core/raft/tracker/lease.py", "", "from __future__ import", "from nowhere import")
     verdict = worker(judge, replace(HARMLESS, patches=(breaks_the_import,)))
     assert not verdict.killers
     assert "pytest ended with status" in verdict.outcome
@@ -192,9 +192,9 @@ def test_a_test_that_fails_once_and_not_again_does_not_count(rest: str, worker) 
 
 
 def test_a_test_belongs_to_a_layer() -> None:
-    assert layer_of("tests/raft/test_paper_5_4.py::test_x") == "paper"
-    assert layer_of("tests/raft/test_core.py::test_x") == "unit"
-    assert layer_of("tests/storage/test_storage.py::test_x[1]") == "storage"
+    assert layer_of("tests/modules/core/raft/test_paper_5_4.py::test_x") == "paper"
+    assert layer_of("tests/modules/core/raft/test_core.py::test_x") == "unit"
+    assert layer_of("tests/modules/core/storage/test_storage.py::test_x[1]") == "storage"
     assert layer_of("seed 1") == "simulation"
 
 
@@ -214,7 +214,7 @@ def test_a_mutant_is_to_be_tried_again_when_its_code_or_its_tests_have_changed()
     code = f"raftkv/{mutant.patches[0].module}"
     assert mutant.depends_on([code])
     assert mutant.depends_on(["README.md", *mutant.tests])
-    assert not mutant.depends_on(["README.md", "raftkv/cli/client.py", "tests/client/test_repl.py"])
+    assert not mutant.depends_on(["README.md", "raftkv/tools/shell/main.py", "tests/modules/client/test_repl.py"])
     assert not mutant.depends_on([])
 
 
@@ -230,7 +230,7 @@ def test_since_lists_mutants_whose_code_has_changed_since_the_commit(capsys, mon
     git("init")
     git("add", ".")
     git("commit", "-m", "before")
-    monkeypatch.setattr("tests.mutants.cli.ROOT", tmp_path)
+    monkeypatch.setattr("tests.harness.mutants.cli.ROOT", tmp_path)
 
     def listed() -> str:
         assert main(["--list", "--since", "HEAD"]) == 0
@@ -252,7 +252,7 @@ def test_the_list_has_a_line_for_each(capsys: pytest.CaptureFixture[str]) -> Non
     assert main(["--list"]) == 0
     lines = capsys.readouterr().out.splitlines()
     assert len(lines) == len(MUTANTS) + 1
-    assert any("the vote is not written" in line and "tests/storage" in line for line in lines)
+    assert any("the vote is not written" in line and "tests/modules/core/storage" in line for line in lines)
 
 
 def test_the_shards_together_have_each_mutant_once(capsys) -> None:
@@ -275,13 +275,13 @@ def test_an_unknown_name_is_wrong_usage(capsys: pytest.CaptureFixture[str]) -> N
 @slow_test
 def test_a_survivor_is_named_at_the_end(capsys, monkeypatch, pool, tmp_path) -> None:
     killed = find(["members without a vote"])
-    monkeypatch.setattr("tests.mutants.cli._RECORDS", tmp_path / "records")
-    monkeypatch.setattr("tests.mutants.cli.find", lambda names: [HARMLESS, *killed])
-    monkeypatch.setattr("tests.mutants.cli.workers", lambda count: nullcontext(pool))
+    monkeypatch.setattr("tests.harness.mutants.cli._RECORDS", tmp_path / "records")
+    monkeypatch.setattr("tests.harness.mutants.cli.find", lambda names: [HARMLESS, *killed])
+    monkeypatch.setattr("tests.harness.mutants.cli.workers", lambda count: nullcontext(pool))
     assert main(["--jobs", "1"]) == 1
     _, first, second, *_, last = capsys.readouterr().out.splitlines()
     assert "SURVIVED" in first
-    assert "unit: tests/raft/tracker/test_quorum.py" in second
+    assert "unit: tests/modules/core/raft/tracker/test_quorum.py" in second
     assert last.startswith("1 of 2 mutants not killed")
     assert last.endswith("harmless")
     assert main(["--left", "--list"]) == 0
@@ -290,7 +290,7 @@ def test_a_survivor_is_named_at_the_end(capsys, monkeypatch, pool, tmp_path) -> 
 
 def test_a_killed_mutant_counts_until_its_code_or_the_test_changes(monkeypatch, tmp_path) -> None:
     (mutant, *_), killer = find(["members without a vote"]), "tests/test_it.py::test_it"
-    monkeypatch.setattr("tests.mutants.records.ROOT", tmp_path)
+    monkeypatch.setattr("tests.harness.mutants.records.ROOT", tmp_path)
     (tmp_path / "tests").mkdir()
     (tmp_path / "tests/test_it.py").write_text("def test_it(): ...")
     Records(tmp_path / "records").add(mutant, (killer, "seed 7"))

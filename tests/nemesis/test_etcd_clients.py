@@ -2,7 +2,7 @@
 
 import random
 
-from tests.nemesis.etcd_clients import PREFIX, Lease, Watcher, Write, compare_events, ended_early
+from tests.harness.nemesis.etcd_clients import PREFIX, Lease, Watcher, Write, compare_events, ended_early
 
 
 def watcher(events, first=1):

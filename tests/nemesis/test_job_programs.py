@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.nemesis.fleet import not_run_once
-from tests.nemesis.job_program import SHARED
-from tests.nemesis.job_programs import held_twice, read_lines, wrong_counts, wrong_jobs
+from tests.harness.nemesis.fleet import not_run_once
+from tests.harness.nemesis.job_program import SHARED
+from tests.harness.nemesis.job_programs import held_twice, read_lines, wrong_counts, wrong_jobs
 from tests.support.long_tests import quick_test
 
 pytestmark = quick_test

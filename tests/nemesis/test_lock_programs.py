@@ -2,8 +2,8 @@
 
 import random
 
-from tests.nemesis.etcd_clients import Watcher
-from tests.nemesis.lock_programs import Belief, late_writes, overlaps, read_beliefs
+from tests.harness.nemesis.etcd_clients import Watcher
+from tests.harness.nemesis.lock_programs import Belief, late_writes, overlaps, read_beliefs
 from tests.support.long_tests import quick_test
 
 pytestmark = quick_test

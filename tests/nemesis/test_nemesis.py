@@ -17,18 +17,18 @@ from typing import Any
 import pytest
 
 from raftkv import Client
-from raftkv.protocol.operations import Batch, Code, Operation, encode_batch
-from raftkv.raft.types import Entry, EntryKind
-from raftkv.storage import Storage
-from tests.linearizability.history import Kind, Outcome, Recorder, load
-from tests.linearizability.history import Operation as Recorded
-from tests.nemesis import faults, sandbox
-from tests.nemesis.fault_context import FaultContext, Script
-from tests.nemesis.final_checks import FinalChecks, Replay, lost_writes
-from tests.nemesis.nemesis import FaultSchedule, Run
-from tests.nemesis.progress import Progress, connected_majority
-from tests.nemesis.report import DoneFault, Plot, hardly_served, too_seldom
-from tests.nemesis.workload import GIVEN_UP, CancellingWorker, acknowledged_ledger
+from raftkv.common.protocol.operations import Batch, Code, Operation, encode_batch
+from raftkv.core.raft.types import Entry, EntryKind
+from raftkv.core.storage import Storage
+from tests.harness.linearizability.history import Kind, Outcome, Recorder, load
+from tests.harness.linearizability.history import Operation as Recorded
+from tests.harness.nemesis import faults, sandbox
+from tests.harness.nemesis.fault_context import FaultContext, Script
+from tests.harness.nemesis.final_checks import FinalChecks, Replay, lost_writes
+from tests.harness.nemesis.nemesis import FaultSchedule, Run
+from tests.harness.nemesis.progress import Progress, connected_majority
+from tests.harness.nemesis.report import DoneFault, Plot, hardly_served, too_seldom
+from tests.harness.nemesis.workload import GIVEN_UP, CancellingWorker, acknowledged_ledger
 from tests.support.fake_cluster import FakeCluster
 from tests.support.long_tests import long_test, merge_test
 from tests.support.processes import ROOT
@@ -199,7 +199,7 @@ def test_a_cancelled_call_is_recorded_with_its_certain_outcome(
 ) -> None:
     """No member leads, so no call is ever sent. A cancelled future says so. A cancelled task can't, so its
     outcome is unknown."""
-    monkeypatch.setattr("tests.nemesis.workload._GIVEN_UP_SHARE", 1.0)
+    monkeypatch.setattr("tests.harness.nemesis.workload._GIVEN_UP_SHARE", 1.0)
     recorder = Recorder()
     with FakeCluster() as cluster, closing(way(cluster.addresses)) as client:
         cluster.elect(0)
@@ -331,7 +331,7 @@ def test_a_fault_without_effect_does_not_count(tmp_path: Path) -> None:
     schedule = FaultSchedule(context, {"one": [in_vain], "other": [done]}, seconds=0.0, first=[in_vain, done])
     workload: Any = SimpleNamespace(trouble=[])
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("tests.nemesis.nemesis._PAUSE_SECONDS", (0.0, 0.1))
+        patch.setattr("tests.harness.nemesis.nemesis._PAUSE_SECONDS", (0.0, 0.1))
         schedule.run(workload)
     assert {done_fault.fault for done_fault in schedule.done_faults} == {"done"}
 
@@ -369,7 +369,7 @@ def test_a_connected_majority_runs_has_its_votes_and_all_its_links(down, without
 
 
 def test_a_connected_majority_without_a_leader_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("tests.nemesis.progress.WRITE_SECONDS", 0.2)
+    monkeypatch.setattr("tests.harness.nemesis.progress.WRITE_SECONDS", 0.2)
     with FakeCluster() as members:
         members.elect(0)
         nodes = [SimpleNamespace(id=id, is_awake=True, is_running=True, status=lambda: None) for id in (1, 2, 3)]

@@ -13,10 +13,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.nemesis import sandbox
-from tests.nemesis.network import CUT, WHOLE, Link, Network, between
-from tests.nemesis.proxy import ProxiedNetwork
-from tests.nemesis.switch import SwitchedNetwork
+from tests.harness.nemesis import sandbox
+from tests.harness.nemesis.network import CUT, WHOLE, Link, Network, between
+from tests.harness.nemesis.proxy import ProxiedNetwork
+from tests.harness.nemesis.switch import SwitchedNetwork
 from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import ROOT, Cluster, wait_until
 

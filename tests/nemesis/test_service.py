@@ -1,7 +1,7 @@
 """The checks of the manual's service notice what they are for."""
 
-from tests.nemesis.service import Request, above_limit, double_runs, wrong_mails
-from tests.nemesis.service_run import growth
+from tests.harness.nemesis.service import Request, above_limit, double_runs, wrong_mails
+from tests.harness.nemesis.service_run import growth
 
 
 def test_runs_that_are_close_together_are_found():

@@ -5,8 +5,8 @@ import sys
 
 import pytest
 
-from raftkv.rpc.transports import TRANSPORTS
-from tests.nemesis import sandbox
+from raftkv.common.rpc.transports import TRANSPORTS
+from tests.harness.nemesis import sandbox
 from tests.network.test_translation import why_not
 from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT
@@ -25,7 +25,7 @@ from tests.support.releases import LAST_RELEASE, has_commit
 def test_only_members_and_private_networks_are_served(words, tmp_path):
     if words == "upgrade" and not has_commit(LAST_RELEASE):
         pytest.skip("this checkout lacks the release's commit")
-    program = [sys.executable, "-m", "tests.network.strangers", str(tmp_path), *words.split()]
+    program = [sys.executable, "-m", "tests.harness.network.strangers", str(tmp_path), *words.split()]
     command = sandbox.command(["env", "GRPC_DNS_RESOLVER=native", *program])
     done = subprocess.run(
         command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=300, check=False

@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from tests.nemesis import sandbox
+from tests.harness.nemesis import sandbox
 from tests.support.long_tests import long_test
 from tests.support.processes import ROOT
 
@@ -28,7 +28,7 @@ def why_not() -> str:
 @long_test
 @pytest.mark.skipif(bool(why_not()), reason=why_not())
 def test_cluster_behind_address_translation_survives_changes_of_address(tmp_path):
-    command = sandbox.command([sys.executable, "-m", "tests.network.translation", str(tmp_path)])
+    command = sandbox.command([sys.executable, "-m", "tests.harness.network.translation", str(tmp_path)])
     done = subprocess.run(
         command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=300, check=False
     )

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.nemesis import sandbox
+from tests.harness.nemesis import sandbox
 from tests.network.test_translation import why_not
 from tests.support.long_tests import long_test
 from tests.support.processes import ROOT
@@ -45,7 +45,9 @@ from tests.support.releases import LAST_RELEASE, has_commit
 def test_majority_serves_whatever_happens_to_an_address(words, tmp_path):
     if "mixed" in words and not has_commit(LAST_RELEASE):
         pytest.skip("this checkout lacks the release's commit")
-    command = sandbox.command([sys.executable, "-m", "tests.network.unreachable", str(tmp_path), *words.split()])
+    command = sandbox.command(
+        [sys.executable, "-m", "tests.harness.network.unreachable", str(tmp_path), *words.split()]
+    )
     done = subprocess.run(
         command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=300, check=False
     )

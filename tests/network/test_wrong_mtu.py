@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.nemesis import sandbox
+from tests.harness.nemesis import sandbox
 from tests.network.test_translation import why_not
 from tests.support.long_tests import long_test
 from tests.support.processes import ROOT
@@ -49,7 +49,7 @@ from tests.support.releases import LAST_RELEASE, has_commit
 def test_only_lost_packets_count_as_a_stall(words, tmp_path):
     if "mixed" in words and not has_commit(LAST_RELEASE):
         pytest.skip("this checkout lacks the release's commit")
-    command = sandbox.command([sys.executable, "-m", "tests.network.wrong_mtu", str(tmp_path), *words.split()])
+    command = sandbox.command([sys.executable, "-m", "tests.harness.network.wrong_mtu", str(tmp_path), *words.split()])
     done = subprocess.run(
         command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=300, check=False
     )

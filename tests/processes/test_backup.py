@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from raftkv import Client
-from raftkv.cli.admin import CONFIRMATION
+from raftkv.tools.datadir.main import CONFIRMATION
 from tests.processes.conftest import MakeCluster
 from tests.support.copies import ROOT
 from tests.support.long_tests import long_test, slow_test

@@ -6,16 +6,16 @@ from dataclasses import replace
 
 import grpc
 
-from raftkv.cli.restore import read_backup
-from raftkv.doctor.diagnosis import diagnose
-from raftkv.doctor.view import look
-from raftkv.storage.segment_format import (
+from raftkv.core.storage.segment_format import (
     HEADER_BYTES,
     decode_entries,
     decode_frame,
     decode_segment_header,
     encode_frame,
 )
+from raftkv.tools.datadir.restore import read_backup
+from raftkv.tools.doctor.diagnosis import diagnose
+from raftkv.tools.doctor.view import look
 from raftkv.wire.raft_pb2 import BackupRequest
 from raftkv.wire.raft_pb2_grpc import RaftNodeStub
 from tests.processes.test_catching_up import SMALL, wait_compacted, write

@@ -10,7 +10,7 @@ import pytest
 
 from raftkv import Error
 from raftkv.client.internal import run_on_store, touch_lease
-from raftkv.local.process import wait_until
+from raftkv.tools.local.process import wait_until
 from tests.support.long_tests import slow_test
 from tests.support.standalone import StandaloneCluster
 from tests.support.wall_clock import in_both_directions, needs_preloading, run_with_own_clock, stepping_clock

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.storage import Storage
+from raftkv.core.storage import Storage
 from tests.processes.conftest import MakeCluster
 from tests.processes.test_bad_arguments import assert_one_line
 from tests.support.long_tests import slow_test

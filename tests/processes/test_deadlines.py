@@ -102,7 +102,7 @@ NODE_WITH_WRONG_CLOCK = """
 import sys, time
 seconds, nanoseconds, shift = time.time, time.time_ns, %d
 time.time, time.time_ns = lambda: seconds() + shift, lambda: nanoseconds() + shift * 10**9
-from raftkv.cli.node import main
+from raftkv.tools.daemon.main import main
 sys.exit(main())
 """
 

@@ -29,7 +29,7 @@ def test_another_member_leads_when_the_leaders_disk_is_too_slow(
 ) -> None:
     """Each sync takes longer than an election timeout (0.5 s), or never ends. The followers notice it, or the leader
     itself, and then the cluster is as fast as before. The wait for another leader ends before a sync of 30 s does.
-    tests/raft/test_replication.py shows that two election timeouts are enough."""
+    tests/modules/core/raft/test_replication.py shows that two election timeouts are enough."""
     cluster: Cluster = make_cluster(size=3, is_forked=not is_network_disk)
     if is_network_disk:
         cluster.program = node_with_hanging_disk(sync_s=0.005)

@@ -13,7 +13,7 @@ import grpc
 import pytest
 
 from raftkv import Client, Error, NotApplied
-from raftkv.cli.client import main
+from raftkv.tools.shell.main import main
 from tests.processes.conftest import MakeCluster
 from tests.support.long_tests import LONG, long_test, merge_test, quick_test, slow_test
 from tests.support.processes import Cluster, Node, unexpected_in, wait_until

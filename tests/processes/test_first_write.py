@@ -1,4 +1,5 @@
-"""Nodes that start together survive their leader from the first write on. tests/raft/test_founders.py has the rules."""
+"""Nodes that start together survive their leader from the first write on. tests/modules/core/raft/test_founders.py has
+the rules."""
 
 import pytest
 

@@ -6,8 +6,8 @@ import shutil
 import pytest
 
 from raftkv import Client, RaftNode
-from raftkv.doctor.diagnosis import diagnose
-from raftkv.storage.data_directory import read_identity
+from raftkv.core.storage.data_directory import read_identity
+from raftkv.tools.doctor.diagnosis import diagnose
 from tests.support.etcd_calls import Calls
 from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster, wait_until

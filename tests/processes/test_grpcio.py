@@ -11,10 +11,10 @@ from queue import SimpleQueue
 import pytest
 
 from raftkv import Client, Error, NotApplied, RaftNode, WrongValue
-from raftkv.local.calls import call
-from raftkv.rpc import StatusCode
-from raftkv.rpc.transports import TRANSPORTS, stream_type
+from raftkv.common.rpc import StatusCode
+from raftkv.common.rpc.transports import TRANSPORTS, stream_type
 from raftkv.testing import RaftCluster
+from raftkv.tools.local.calls import call
 from raftkv.wire.etcd import rpc_pb2 as etcd
 from tests.support.certificates import Authority
 from tests.support.long_tests import slow_test, slow_variants

@@ -10,8 +10,8 @@ import grpc
 import pytest
 
 from raftkv import NotApplied
-from raftkv.doctor.diagnosis import diagnose
-from tests.nemesis.measure_priority import seconds_until_it_leads
+from raftkv.tools.doctor.diagnosis import diagnose
+from tests.harness.nemesis.measure_priority import seconds_until_it_leads
 from tests.processes.conftest import MakeCluster
 from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import ROOT, Cluster, Finished, run, unexpected_in, wait_until
@@ -80,7 +80,8 @@ def test_a_stopped_leader_still_names_its_successor_for_a_moment(make_cluster: M
 
 @slow_test
 def test_a_leader_without_followers_can_be_stopped(make_cluster: MakeCluster) -> None:
-    """The followers never return. tests/node/test_hand_over.py shows how long the leader waits for them."""
+    """The followers never return. tests/modules/server/node/test_hand_over.py shows how long the leader waits for
+    them."""
     cluster: Cluster = make_cluster(size=3)
     cluster.start()
     leader, *followers = cluster.leader_first()

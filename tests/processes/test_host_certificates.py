@@ -6,16 +6,16 @@ import pytest
 from cryptography.x509.oid import ExtendedKeyUsageOID
 from google.protobuf.empty_pb2 import Empty
 
-from raftkv.api.ports import OF_MEMBERS
 from raftkv.client.access.access import Access
-from raftkv.local.calls import NoResponse, call
-from raftkv.peers.membership import NOT_A_MEMBER
-from raftkv.protocol import relay
-from raftkv.rpc.tls.client import ClientTls
-from raftkv.rpc.tls.files import Pair, PemFile
-from raftkv.rpc.tls.members import CLAIM_HEADER, SAME_TRANSPORT, MemberTls
-from raftkv.rpc.transports import TRANSPORTS
+from raftkv.common.protocol import relay
+from raftkv.common.rpc.tls.client import ClientTls
+from raftkv.common.rpc.tls.files import Pair, PemFile
+from raftkv.common.rpc.tls.members import CLAIM_HEADER, SAME_TRANSPORT, MemberTls
+from raftkv.common.rpc.transports import TRANSPORTS
+from raftkv.server.api.ports import OF_MEMBERS
+from raftkv.server.peers.membership import NOT_A_MEMBER
 from raftkv.testing.cluster import is_settled
+from raftkv.tools.local.calls import NoResponse, call
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as etcd
 from tests.support.certificates import Authority

@@ -9,7 +9,7 @@ import grpc
 import pytest
 
 from raftkv import Client
-from raftkv.doctor.diagnosis import diagnose
+from raftkv.tools.doctor.diagnosis import diagnose
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.standard.health_pb2 import HealthCheckResponse
 from tests.support.etcd_calls import Calls, Watching

@@ -13,23 +13,23 @@ import grpc
 import pytest
 
 from raftkv import Client, Error, NotApplied
-from raftkv.api.admission import KINDS
-from raftkv.api.http.gateway import PATHS
-from raftkv.cli.cluster import init as command
-from raftkv.cli.cluster.folder import read_ca, read_description, write_certificate, write_description
-from raftkv.cli.cluster.members import record
-from raftkv.cli.cluster.members.survey import Surveyor
-from raftkv.config import load_config
-from raftkv.node.joining import RemotePeers
-from raftkv.node.tls import server_tls
-from raftkv.protocol import relay
-from raftkv.protocol.founding import AWAITS_INIT, AWAITS_USERS
-from raftkv.server.states import Kind
+from raftkv.common.protocol import relay
+from raftkv.common.protocol.founding import AWAITS_INIT, AWAITS_USERS
+from raftkv.server.api.http.gateway import PATHS
+from raftkv.server.api.state_gate import KINDS
+from raftkv.server.config import load_config
+from raftkv.server.node.joining import RemotePeers
+from raftkv.server.node.tls import server_tls
+from raftkv.server.services.admission.states import Kind
 from raftkv.testing import RaftCluster
+from raftkv.tools.deploy import init as command
+from raftkv.tools.deploy.folder import read_ca, read_description, write_certificate, write_description
+from raftkv.tools.deploy.members import record
+from raftkv.tools.deploy.members.survey import Surveyor
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
-from tests.api.access.members import outcome_of
-from tests.api.access.test_every_call import ALLOWED, USER_PAGES
+from tests.modules.server.api.auth.members import outcome_of
+from tests.modules.server.api.auth.test_every_call import ALLOWED, USER_PAGES
 from tests.support.long_tests import long_test, slow_test
 from tests.support.ports import free_ports_in_a_row
 from tests.support.processes import wait_until

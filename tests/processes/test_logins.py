@@ -7,8 +7,8 @@ from contextlib import ExitStack
 import pytest
 
 from raftkv import Client, NotApplied
-from raftkv.cli.client import main
 from raftkv.testing import RaftCluster
+from raftkv.tools.shell.main import main
 from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT
 

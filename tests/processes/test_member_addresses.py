@@ -5,10 +5,10 @@ import sys
 import pytest
 
 from raftkv import Client, NotApplied
-from raftkv.config import NodeConfig
-from raftkv.doctor.diagnosis import diagnose
-from raftkv.node.ports import correct_port
+from raftkv.server.config import NodeConfig
+from raftkv.server.node.ports import correct_port
 from raftkv.testing import RaftCluster
+from raftkv.tools.doctor.diagnosis import diagnose
 from tests.processes.test_ports import launch
 from tests.processes.test_shared_limits import post
 from tests.support.long_tests import merge_test, slow_test

@@ -14,9 +14,9 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 from raftkv import Client, Error, NotApplied
-from tests.linearizability.checker import check
-from tests.linearizability.history import Outcome, Recorder
-from tests.nemesis.workload import LibraryWorker, keys_of, read_everything
+from tests.harness.linearizability.checker import check
+from tests.harness.linearizability.history import Outcome, Recorder
+from tests.harness.nemesis.workload import LibraryWorker, keys_of, read_everything
 from tests.processes.conftest import MakeCluster
 from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import ROOT, Cluster, Node, free_addresses, run, unexpected_in, wait_until

@@ -14,9 +14,9 @@ import grpc
 import pytest
 
 from raftkv import Client, NotApplied, RaftNode
-from raftkv.doctor.diagnosis import diagnose
-from raftkv.node import opening
-from raftkv.storage import Storage
+from raftkv.core.storage import Storage
+from raftkv.server.node import startup as opening
+from raftkv.tools.doctor.diagnosis import diagnose
 from tests.support.etcd_calls import Calls
 from tests.support.long_tests import slow_test, slow_variants
 from tests.support.platforms import needs_posix
@@ -140,7 +140,7 @@ def test_faked_file_system_does_not_count_as_a_move(tmp_path, monkeypatch):
         raise OSError(number, os.strerror(number))
 
     with Storage(tmp_path, member_id=1, members={1: "a:1"}) as storage, monkeypatch.context() as patch:
-        patch.setattr("raftkv.storage.disk.os", SimpleNamespace(**vars(os) | {"stat": stat}))
+        patch.setattr("raftkv.core.storage.disk.os", SimpleNamespace(**vars(os) | {"stat": stat}))
         storage.refuse_moved()
         assert not storage.is_deleted()
         assert not storage.damage.has_lost_files()

@@ -6,8 +6,8 @@ import pytest
 
 from raftkv import Client, NotApplied
 from raftkv.__main__ import main
-from raftkv.cli.cluster.members.survey import Surveyor
-from tests.hosts.manual import blocks, commands
+from raftkv.tools.deploy.members.survey import Surveyor
+from tests.harness.hosts.manual import blocks, commands
 from tests.support.certificates import Authority
 from tests.support.long_tests import slow_test
 from tests.support.platforms import needs_loopback_addresses

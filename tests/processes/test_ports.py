@@ -9,9 +9,9 @@ from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 import pytest
 
 from raftkv import Client
-from raftkv.cli.daemon.health import check_health
-from raftkv.config import NodeConfig
+from raftkv.server.config import NodeConfig
 from raftkv.testing.cluster import write_config
+from raftkv.tools.daemon.health import check_health
 from tests.support.certificates import Authority
 from tests.support.long_tests import long_test
 from tests.support.processes import Cluster, Node, free_addresses, run, unexpected_in, wait_until

@@ -1,13 +1,15 @@
-"""Nodes before and after a recovery. tests/explorer has the rules, and tests/cli/test_recover.py the files."""
+"""Nodes before and after a recovery. tests/explorer has the rules, and tests/modules/tools/datadir/test_recover.py the
+files."""
 
 import shutil
 
 import pytest
 
 from raftkv import Client
-from raftkv.cli import admin, recover
-from raftkv.doctor.diagnosis import diagnose
-from raftkv.storage.data_directory import read_identity
+from raftkv.core.storage.data_directory import read_identity
+from raftkv.tools.datadir import main as admin
+from raftkv.tools.datadir import recover
+from raftkv.tools.doctor.diagnosis import diagnose
 from tests.support.certificates import Authority
 from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until

@@ -1,7 +1,7 @@
 """`raftkv recover` on a machine whose certificates have expired."""
 
-from raftkv.cli.cluster.folder import CLIENT_CA, PEER_CA, read_ca
-from raftkv.node.certificates import new_certificate
+from raftkv.tools.certificates import new_certificate
+from raftkv.tools.deploy.folder import CLIENT_CA, PEER_CA, read_ca
 from tests.support.long_tests import slow_test
 from tests.support.secured_cluster import SecuredCluster
 from tests.support.settings import FAIRLY_STEADY

@@ -5,10 +5,10 @@ import shutil
 import pytest
 
 from raftkv import Error
-from raftkv.doctor.diagnosis import report_on
-from raftkv.doctor.view import look
-from raftkv.storage.data_directory import read_identity
-from raftkv.storage.quarantine import MAX_FOLDERS
+from raftkv.core.storage.data_directory import read_identity
+from raftkv.core.storage.quarantine import MAX_FOLDERS
+from raftkv.tools.doctor.diagnosis import report_on
+from raftkv.tools.doctor.view import look
 from tests.support.long_tests import slow_test, slow_variants
 from tests.support.processes import Cluster, Node, free_addresses, run, wait_until
 from tests.support.rolling import takes_over

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.nemesis.data_faults import empty, wait_healed
+from tests.harness.nemesis.data_faults import empty, wait_healed
 from tests.support.processes import Cluster
 from tests.support.releases import LAST_RELEASE, program_of
 

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from raftkv import NotApplied, __version__
-from raftkv.cli.client import main
-from raftkv.protocol.versions import OLDEST_PEER_VERSION, STATE_VERSION, TOO_OLD, WAY_FORWARD
+from raftkv.common.protocol.versions import OLDEST_PEER_VERSION, STATE_VERSION, TOO_OLD, WAY_FORWARD
+from raftkv.tools.shell.main import main
 from tests.support.certificates import LOCAL, Authority
 from tests.support.etcd_calls import Calls
 from tests.support.long_tests import merge_test, slow_test

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from raftkv import NotApplied
-from raftkv.doctor.diagnosis import diagnose
+from raftkv.tools.doctor.diagnosis import diagnose
 from tests.support.hung_disks import node_with_hanging_disk
 from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import ROOT, run, wait_until

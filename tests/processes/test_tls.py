@@ -15,11 +15,11 @@ import pytest
 from google.protobuf.message import Message
 
 from raftkv.client.access.access import Access
-from raftkv.local.calls import NoResponse, call
-from raftkv.rpc import StatusCode
-from raftkv.rpc.tls.client import ClientTls, Connector
-from raftkv.rpc.tls.files import Pair, PemFile
-from raftkv.rpc.tls.members import MemberTls
+from raftkv.common.rpc import StatusCode
+from raftkv.common.rpc.tls.client import ClientTls, Connector
+from raftkv.common.rpc.tls.files import Pair, PemFile
+from raftkv.common.rpc.tls.members import MemberTls
+from raftkv.tools.local.calls import NoResponse, call
 from raftkv.wire import raft_pb2 as wire
 from tests.support.certificates import LOCAL, Authority, Files
 from tests.support.long_tests import slow_test

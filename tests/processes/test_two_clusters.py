@@ -4,9 +4,9 @@ follow them, with passwords, and with TLS that checks hosts."""
 import pytest
 
 from raftkv import Client
-from raftkv.cli import admin
-from raftkv.doctor.diagnosis import diagnose
-from raftkv.storage.data_directory import read_identity
+from raftkv.core.storage.data_directory import read_identity
+from raftkv.tools.datadir import main as admin
+from raftkv.tools.doctor.diagnosis import diagnose
 from tests.support.certificates import Authority
 from tests.support.long_tests import slow_test
 from tests.support.platforms import needs_loopback_addresses

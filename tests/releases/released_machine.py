@@ -4,9 +4,9 @@ import hashlib
 import json
 import sys
 
-from raftkv.protocol.operations import OPERATIONS
-from raftkv.raft.types import Entry, EntryKind
-from raftkv.state.machine import StateMachine
+from raftkv.common.protocol.operations import OPERATIONS
+from raftkv.core.raft.types import Entry, EntryKind
+from raftkv.core.state.machine import StateMachine
 
 
 def table():

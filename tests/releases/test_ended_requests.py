@@ -4,9 +4,9 @@ from queue import SimpleQueue
 
 import pytest
 
-from raftkv.protocol.member_call import MemberCall
-from raftkv.protocol.relay import PING
-from raftkv.rpc import StatusCode
+from raftkv.common.protocol.member_call import MemberCall
+from raftkv.common.protocol.relay import PING
+from raftkv.common.rpc import StatusCode
 from raftkv.wire import raft_pb2 as wire
 from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster

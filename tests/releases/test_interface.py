@@ -18,7 +18,7 @@ import pytest
 
 import raftkv
 import raftkv.testing
-from raftkv.config import NodeConfig
+from raftkv.server.config import NodeConfig
 from raftkv.wire import raft_pb2 as wire
 from tests.support.certificates import Authority
 from tests.support.long_tests import quick_test

@@ -14,15 +14,15 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.protocol.operations import OPERATIONS, Code, Operation, encode_operations
-from raftkv.protocol.versions import DEADLINES_VERSION, GROUPS_VERSION
-from raftkv.raft.types import EntryKind
-from raftkv.state.deadlines.clock import ClockEntry
-from raftkv.state.entries import UNCHECKED, can_join_group, group_of, proposal_of
-from raftkv.state.term_settings import encode_settings, encode_version
+from raftkv.common.protocol.operations import OPERATIONS, Code, Operation, encode_operations
+from raftkv.common.protocol.versions import DEADLINES_VERSION, GROUPS_VERSION
+from raftkv.core.raft.types import EntryKind
+from raftkv.core.state.deadlines.clock import ClockEntry
+from raftkv.core.state.entries import UNCHECKED, can_join_group, group_of, proposal_of
+from raftkv.core.state.term_settings import encode_settings, encode_version
+from tests.modules.core.state import test_quotas
+from tests.modules.core.state.coordination.test_rows import draw_operation
 from tests.releases import released_machine
-from tests.state import test_quotas
-from tests.state.coordination.test_rows import draw_operation
 from tests.support.long_tests import quick_test, slow_variants
 from tests.support.releases import FROZEN_MACHINES, program_of
 from tests.support.request_machine import SETTINGS

@@ -6,9 +6,9 @@ import sys
 import pytest
 
 from raftkv import QueueStats
-from raftkv.protocol.versions import STATE_VERSION
+from raftkv.common.protocol.versions import STATE_VERSION
+from tests.modules.core.storage.test_released_data import SAMPLES, unpack
 from tests.releases.workers import Workers
-from tests.storage.test_released_data import SAMPLES, unpack
 from tests.support.long_tests import merge_test, slow_test
 from tests.support.processes import ROOT, Cluster, run, wait_until
 from tests.support.releases import LAST_RELEASE, program_of

@@ -3,8 +3,8 @@
 import pytest
 
 from raftkv import Client, NotApplied, __version__
-from raftkv.cli.cluster.folder import read_ca, write_certificate
-from raftkv.protocol.versions import STATE_VERSION
+from raftkv.common.protocol.versions import STATE_VERSION
+from raftkv.tools.deploy.folder import read_ca, write_certificate
 from raftkv.wire.etcd.rpc_pb2 import HashKVRequest, HashKVResponse
 from tests.releases.workers import PREFIXES, Workers
 from tests.support.processes import ROOT, unexpected_in, wait_until

@@ -11,7 +11,7 @@ import pytest
 
 from tests.releases.definitions import checksum, definitions_of, state_machine_in
 from tests.releases.test_constants import constants_of
-from tests.support.releases import LAST_RELEASE, ROOT, program_of
+from tests.support.releases import LAST_RELEASE, ROOT, program_of, ungrouped
 
 HARMLESS = {
     "state/etcd/transactions.py: _holds 03b3c4c7": "the bytes that it leaves out decide no comparison",
@@ -59,8 +59,10 @@ class Difference(NamedTuple):
 
 
 def sources_of(project):
+    """Return the text of each file. Paths and imports are as in 1.10.0, whose folders were not grouped."""
     package = project / "raftkv"
-    return {path.relative_to(package).as_posix(): path.read_text("utf-8") for path in package.rglob("*.py")}
+    files = {path.relative_to(package).as_posix(): path.read_text("utf-8") for path in package.rglob("*.py")}
+    return {re.sub("^(core|common)/", "", file): ungrouped(text) for file, text in files.items()}
 
 
 def of_state_machine(sources):
@@ -142,7 +144,7 @@ def test_state_machine_has_the_code_of_the_last_release(tmp_path):
 
 RELEASE = {
     "state/a.py": '''
-from raftkv.protocol import b as keys
+from raftkv.common.protocol import b as keys
 class Store(NamedTuple):
     first: int
     second: int = 0

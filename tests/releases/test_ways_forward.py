@@ -6,10 +6,10 @@ import sys
 import pytest
 
 from raftkv import NotApplied, __version__
-from raftkv.cli.cluster.folder import read_description
-from raftkv.cli.cluster.planning.observed import ObservedState
-from raftkv.cli.cluster.planning.plan import plan
-from raftkv.cli.cluster.rollout.membership import with_members
+from raftkv.tools.deploy.folder import read_description
+from raftkv.tools.deploy.planning.observed import ObservedState
+from raftkv.tools.deploy.planning.plan import plan
+from raftkv.tools.deploy.rollout.membership import with_members
 from tests.releases.test_secured_upgrade import start_release
 from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, unexpected_in, wait_until

@@ -2,11 +2,11 @@
 
 import pytest
 
-from raftkv.raft import priority
-from raftkv.raft.tracker.backlog import Backlog
-from tests.simulation.backlogs import OCCASIONS, BacklogSimulation, occasion_of
-from tests.simulation.liveness import LivenessSimulation
-from tests.simulation.simulation import simulate
+from raftkv.core.raft import priority
+from raftkv.core.raft.tracker.backlog import Backlog
+from tests.harness.simulation.backlogs import OCCASIONS, BacklogSimulation, occasion_of
+from tests.harness.simulation.liveness import LivenessSimulation
+from tests.harness.simulation.simulation import simulate
 from tests.support.long_tests import slow_test
 
 pytestmark = slow_test

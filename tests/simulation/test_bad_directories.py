@@ -7,14 +7,14 @@ from itertools import count, islice
 
 import pytest
 
-from raftkv.peers.copy_check import CopyCheck
-from raftkv.raft.core import Raft
-from raftkv.raft.log import Diverged
-from raftkv.raft.types import Configuration
-from raftkv.replica.comparison import Comparison
-from tests.simulation.plan import BAD_DIRECTORIES_FROM, DELETIONS_FROM, OF_DIRECTORIES, Fault, draw
-from tests.simulation.simulation import Report, simulate
-from tests.simulation.summary import replay_command, summarize
+from raftkv.core.raft.core import Raft
+from raftkv.core.raft.log import Diverged
+from raftkv.core.raft.types import Configuration
+from raftkv.core.replica.comparison import Comparison
+from raftkv.server.peers.transport.copy_check import CopyCheck
+from tests.harness.simulation.plan import BAD_DIRECTORIES_FROM, DELETIONS_FROM, OF_DIRECTORIES, Fault, draw
+from tests.harness.simulation.simulation import Report, simulate
+from tests.harness.simulation.summary import replay_command, summarize
 from tests.support.long_tests import long_test, slow_test
 
 
@@ -44,7 +44,7 @@ def test_each_fault_happens_and_violates_nothing(fault: Fault) -> None:
 
 @long_test
 def test_the_vote_of_a_wiped_member_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftkv.raft.elections._has_vote_for", lambda member, request: True)
+    monkeypatch.setattr("raftkv.core.raft.elections._has_vote_for", lambda member, request: True)
     monkeypatch.setattr(Configuration, "allows_incarnation", lambda configuration, member, disk: True)
     assert is_found(Fault.WIPE, "by the votes of")
 
@@ -57,7 +57,7 @@ def test_the_election_of_a_copy_is_found(monkeypatch: pytest.MonkeyPatch) -> Non
 
 @long_test
 def test_a_damaged_batch_that_is_cut_off_as_torn_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftkv.storage.segmented_log.is_torn", lambda data, segment, offset: True)
+    monkeypatch.setattr("raftkv.core.storage.segmented_log.is_torn", lambda data, segment, offset: True)
     assert is_found(Fault.FLIP_ANYWHERE, "but what it made durable was")
 
 
@@ -77,5 +77,5 @@ def test_a_loss_that_nobody_reports_is_found(monkeypatch: pytest.MonkeyPatch) ->
 
 @long_test
 def test_a_deleted_directory_that_counts_as_a_copy_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftkv.raft.durability.with_directories", lambda member, leader, ids: list(ids))
+    monkeypatch.setattr("raftkv.core.raft.durability.with_directories", lambda member, leader, ids: list(ids))
     assert is_found(Fault.DELETION, "no majority with directories")

@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.simulation.plan import BATCHING_FROM, draw
-from tests.simulation.simulation import simulate
-from tests.simulation.summary import replay_command
+from tests.harness.simulation.plan import BATCHING_FROM, draw
+from tests.harness.simulation.simulation import simulate
+from tests.harness.simulation.summary import replay_command
 from tests.support.long_tests import LONG, slow_test
 
 

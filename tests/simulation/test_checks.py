@@ -6,12 +6,12 @@ from contextlib import nullcontext
 
 import pytest
 
-from raftkv.protocol.operations import Batch, Code, Operation, encode_batch
-from raftkv.raft.messages import AppendEntries, AppendEntriesReply, RequestVoteReply
-from raftkv.raft.types import ORIGIN, Configuration, Entry, EntryKind, HardState
-from raftkv.state.machine import StateMachine
-from tests.simulation.checks import Checks
-from tests.simulation.world import Clock, Violation, World
+from raftkv.common.protocol.operations import Batch, Code, Operation, encode_batch
+from raftkv.core.raft.messages import AppendEntries, AppendEntriesReply, RequestVoteReply
+from raftkv.core.raft.types import ORIGIN, Configuration, Entry, EntryKind, HardState
+from raftkv.core.state.machine import StateMachine
+from tests.harness.simulation.checks import Checks
+from tests.harness.simulation.world import Clock, Violation, World
 from tests.support.memory_storage import MemoryStorage
 
 

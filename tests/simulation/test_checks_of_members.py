@@ -9,17 +9,17 @@ from dataclasses import replace
 
 import pytest
 
-from raftkv.raft.configuration import encode_configuration
-from raftkv.raft.member import Leader
-from raftkv.raft.messages import RequestVoteReply
-from raftkv.raft.tracker.lease import LeaderLease
-from raftkv.raft.types import Config, Configuration, Entry, EntryKind, HardState
-from raftkv.replica.replica import Replica
-from raftkv.replica.snapshots import SnapshotPolicy
-from raftkv.state.machine import StateMachine
-from tests.simulation.checks import Checks
-from tests.simulation.observed_members import incarnation_of
-from tests.simulation.world import Clock, Violation, World
+from raftkv.core.raft.configuration import encode_configuration
+from raftkv.core.raft.member import Leader
+from raftkv.core.raft.messages import RequestVoteReply
+from raftkv.core.raft.tracker.lease import LeaderLease
+from raftkv.core.raft.types import Config, Configuration, Entry, EntryKind, HardState
+from raftkv.core.replica.replica import Replica
+from raftkv.core.replica.snapshots import SnapshotPolicy
+from raftkv.core.state.machine import StateMachine
+from tests.harness.simulation.checks import Checks
+from tests.harness.simulation.observed_members import incarnation_of
+from tests.harness.simulation.world import Clock, Violation, World
 from tests.support.memory_storage import MemoryStorage
 from tests.support.snapshots import NoSaver
 

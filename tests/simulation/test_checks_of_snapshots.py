@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from raftkv.raft.types import Entry, EntryKind, HardState, LogPosition, SnapshotMeta
-from raftkv.state.machine import StateMachine
-from raftkv.state.snapshot_format import encode, meta_of
-from tests.simulation.checks import Checks
-from tests.simulation.world import Clock, Violation, World
+from raftkv.core.raft.types import Entry, EntryKind, HardState, LogPosition, SnapshotMeta
+from raftkv.core.state.machine import StateMachine
+from raftkv.core.state.snapshot_format import encode, meta_of
+from tests.harness.simulation.checks import Checks
+from tests.harness.simulation.world import Clock, Violation, World
 from tests.support.memory_storage import MemoryStorage
 
 LOG = [Entry(i, 1, EntryKind.TEXT, b"SET k %d" % i) for i in range(1, 10)]

@@ -7,15 +7,15 @@ from dataclasses import replace
 
 import pytest
 
-from raftkv.raft.core import Raft
-from raftkv.raft.messages import AppendEntries, Message
-from raftkv.raft.tracker.progress import Progress
-from tests.simulation import contested_leadership
-from tests.simulation.fault_context import FaultContext
-from tests.simulation.member import Member
-from tests.simulation.plan import Fault, draw
-from tests.simulation.simulation import Simulation, trace_of
-from tests.simulation.world import Violation
+from raftkv.core.raft.core import Raft
+from raftkv.core.raft.messages import AppendEntries, Message
+from raftkv.core.raft.tracker.progress import Progress
+from tests.harness.simulation import contested_leadership
+from tests.harness.simulation.fault_context import FaultContext
+from tests.harness.simulation.member import Member
+from tests.harness.simulation.plan import Fault, draw
+from tests.harness.simulation.simulation import Simulation, trace_of
+from tests.harness.simulation.world import Violation
 from tests.support.long_tests import long_test
 
 Scenario = Callable[[FaultContext, Member], None]
@@ -54,8 +54,8 @@ def test_each_scenario_runs_to_its_end(monkeypatch: pytest.MonkeyPatch, scenario
 def test_a_lease_renewed_by_a_response_to_an_earlier_term_is_found(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The bug of tests/raft/test_replication.py: a follower's response to an old request named the round of that
-    request. The sender, which led again, counted it in its new term."""
+    """The bug of tests/modules/core/raft/test_replication.py: a follower's response to an old request named the round
+    of that request. The sender, which led again, counted it in its new term."""
     settle = Raft._settle_term
 
     def with_the_bug(raft: Raft, message: Message) -> bool:

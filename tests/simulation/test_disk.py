@@ -8,10 +8,10 @@ from collections.abc import Callable
 
 import pytest
 
-from raftkv.raft.types import Entry, EntryKind, HardState
-from raftkv.storage import Storage
-from raftkv.storage.interface import StorageError
-from tests.simulation.disk import Boundary, Crashed, SimulatedDisk
+from raftkv.core.raft.types import Entry, EntryKind, HardState
+from raftkv.core.storage import Storage
+from raftkv.core.storage.interface import StorageError
+from tests.harness.simulation.disk import Boundary, Crashed, SimulatedDisk
 from tests.support.long_tests import slow_test
 
 A, B = b"a" * 2000, b"b" * 2000

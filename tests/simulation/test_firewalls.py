@@ -2,11 +2,11 @@
 
 import pytest
 
-from raftkv.raft import reachability
-from tests.simulation.liveness import LivenessSimulation
-from tests.simulation.plan import FIREWALLS_EVERY, FIREWALLS_FROM, Fault
-from tests.simulation.simulation import Simulation, simulate
-from tests.simulation.summary import replay_command
+from raftkv.core.raft import reachability
+from tests.harness.simulation.liveness import LivenessSimulation
+from tests.harness.simulation.plan import FIREWALLS_EVERY, FIREWALLS_FROM, Fault
+from tests.harness.simulation.simulation import Simulation, simulate
+from tests.harness.simulation.summary import replay_command
 from tests.support.long_tests import LONG, slow_test
 
 SEEDS = range(FIREWALLS_FROM, FIREWALLS_FROM + FIREWALLS_EVERY * (100 if LONG else 13), FIREWALLS_EVERY)

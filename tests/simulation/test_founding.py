@@ -1,21 +1,22 @@
-"""Empty members never outvote data, and a removed member learns of its removal (raftkv/peers/cluster_identity.py)."""
+"""Empty members never outvote data, and a removed member learns of its removal
+(raftkv/server/peers/bootstrap/cluster_identity.py)."""
 
 from contextlib import ExitStack
 from dataclasses import replace
 
 import pytest
 
-from raftkv.peers.conversion import request_to_wire
-from raftkv.peers.membership import Membership, MisdirectedRequest
-from raftkv.raft.configuration import Add, Remove
-from raftkv.raft.member import PreCandidate
-from raftkv.raft.messages import AppendEntries, RequestVote
-from raftkv.raft.types import ORIGIN, Entry, EntryKind, LogPosition
-from raftkv.replica.inputs import ConfigurationChange
+from raftkv.core.raft.configuration import Add, Remove
+from raftkv.core.raft.member import PreCandidate
+from raftkv.core.raft.messages import AppendEntries, RequestVote
+from raftkv.core.raft.types import ORIGIN, Entry, EntryKind, LogPosition
+from raftkv.core.replica.inputs import ConfigurationChange
+from raftkv.server.peers.membership import Membership, MisdirectedRequest
+from raftkv.server.peers.transport.conversion import request_to_wire
 from raftkv.wire import raft_pb2 as wire
-from tests.simulation.founders import Founders
-from tests.simulation.founding import ROWS, simulate_founding
-from tests.simulation.world import World
+from tests.harness.simulation.founders import Founders
+from tests.harness.simulation.founding import ROWS, simulate_founding
+from tests.harness.simulation.world import World
 from tests.support.long_tests import LONG, slow_test
 from tests.support.raft_member import Response
 

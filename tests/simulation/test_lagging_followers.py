@@ -7,15 +7,15 @@ from dataclasses import replace
 
 import pytest
 
-from raftkv.raft.log import Log
-from raftkv.raft.types import LogPosition
-from raftkv.replica.snapshots import SnapshotPolicy
-from tests.simulation import lagging_followers
-from tests.simulation.fault_context import FaultContext
-from tests.simulation.member import Member
-from tests.simulation.plan import Fault, draw
-from tests.simulation.simulation import Simulation, trace_of
-from tests.simulation.world import Violation
+from raftkv.core.raft.log import Log
+from raftkv.core.raft.types import LogPosition
+from raftkv.core.replica.snapshots import SnapshotPolicy
+from tests.harness.simulation import lagging_followers
+from tests.harness.simulation.fault_context import FaultContext
+from tests.harness.simulation.member import Member
+from tests.harness.simulation.plan import Fault, draw
+from tests.harness.simulation.simulation import Simulation, trace_of
+from tests.harness.simulation.world import Violation
 from tests.support.long_tests import long_test
 
 Scenario = Callable[[FaultContext, Member, Member], None]

@@ -1,13 +1,14 @@
-"""An intact majority serves while all else stays broken. tests/mutants/liveness.py shows that these seeds find bugs."""
+"""An intact majority serves while all else stays broken. tests/harness/mutants/liveness.py shows that these seeds find
+bugs."""
 
 import pytest
 
-from raftkv.raft import elections, priority
-from tests.simulation import priorities
-from tests.simulation.cli import main
-from tests.simulation.liveness import LivenessSimulation
-from tests.simulation.simulation import simulate
-from tests.simulation.summary import replay_command
+from raftkv.core.raft import elections, priority
+from tests.harness.simulation import priorities
+from tests.harness.simulation.cli import main
+from tests.harness.simulation.liveness import LivenessSimulation
+from tests.harness.simulation.simulation import simulate
+from tests.harness.simulation.summary import replay_command
 from tests.support.long_tests import LONG, slow_test, slow_variants
 
 

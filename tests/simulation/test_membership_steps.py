@@ -6,13 +6,13 @@ from collections.abc import Callable
 
 import pytest
 
-from raftkv.raft.configuration import Change
-from raftkv.replica.inputs import Applied, NotLeader, Outcome, Refused, Unknown
-from tests.simulation.fault_context import FaultContext
-from tests.simulation.membership_changes import Operator
-from tests.simulation.membership_steps import add, remove
-from tests.simulation.plan import draw
-from tests.simulation.simulation import Simulation
+from raftkv.core.raft.configuration import Change
+from raftkv.core.replica.inputs import Applied, NotLeader, Outcome, Refused, Unknown
+from tests.harness.simulation.fault_context import FaultContext
+from tests.harness.simulation.membership_changes import Operator
+from tests.harness.simulation.membership_steps import add, remove
+from tests.harness.simulation.plan import draw
+from tests.harness.simulation.simulation import Simulation
 
 
 class Asked:

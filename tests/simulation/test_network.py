@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from tests.simulation.network import Link, Network
-from tests.simulation.plan import Fault, Plan, draw
-from tests.simulation.world import World
+from tests.harness.simulation.network import Link, Network
+from tests.harness.simulation.plan import Fault, Plan, draw
+from tests.harness.simulation.world import World
 
 PLAN = replace(draw(1), step=1.0, network_delay=0.01, faults=frozenset())
 

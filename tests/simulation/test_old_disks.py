@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 
-from raftkv.raft.types import Configuration
-from tests.simulation.plan import Fault, draw
-from tests.simulation.simulation import Simulation
-from tests.simulation.world import Violation
+from raftkv.core.raft.types import Configuration
+from tests.harness.simulation.plan import Fault, draw
+from tests.harness.simulation.simulation import Simulation
+from tests.harness.simulation.world import Violation
 from tests.support.long_tests import long_test
 
 PLANS = [
@@ -35,7 +35,7 @@ def test_old_disks_come_back() -> None:
 
 @long_test
 def test_counting_the_vote_of_an_old_disk_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftkv.raft.elections._has_vote_for", lambda member, request: member.may_vote())
+    monkeypatch.setattr("raftkv.core.raft.elections._has_vote_for", lambda member, request: member.may_vote())
     monkeypatch.setattr(Configuration, "allows_incarnation", lambda configuration, member, disk: True)
     with pytest.raises(Violation, match="by the votes of"):
         run_them()
@@ -48,7 +48,7 @@ def test_counting_an_acknowledgement_of_an_old_disk_is_found(monkeypatch: pytest
         progress.incarnation = progress.incarnation or reply.incarnation
         return True
 
-    monkeypatch.setattr("raftkv.raft.replication._comes_from_known_incarnation", from_any_disk)
+    monkeypatch.setattr("raftkv.core.raft.replication._comes_from_known_incarnation", from_any_disk)
     # Or the leader never accepts the new disk's acknowledgements, since it believes that the member has one disk.
     with pytest.raises(Violation, match=r"counts on|durable only on|not recovered"):
         run_them()

@@ -6,14 +6,14 @@ from dataclasses import replace
 
 import pytest
 
-from raftkv.raft import elections
-from raftkv.raft.member import Leader, Member
-from raftkv.raft.messages import RequestVote
-from raftkv.raft.types import Configuration
-from tests.simulation.plan import Fault, draw
-from tests.simulation.readded_members import _Scenario
-from tests.simulation.simulation import Simulation
-from tests.simulation.world import Violation
+from raftkv.core.raft import elections
+from raftkv.core.raft.member import Leader, Member
+from raftkv.core.raft.messages import RequestVote
+from raftkv.core.raft.types import Configuration
+from tests.harness.simulation.plan import Fault, draw
+from tests.harness.simulation.readded_members import _Scenario
+from tests.harness.simulation.simulation import Simulation
+from tests.harness.simulation.world import Violation
 from tests.support.long_tests import long_test
 
 PLANS = [

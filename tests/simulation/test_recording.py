@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from tests.simulation import cli
-from tests.simulation.clients import Client
-from tests.simulation.memory import algorithm, state_machine
-from tests.simulation.plan import draw
-from tests.simulation.recording import Recording, difference
-from tests.simulation.simulation import Report, Simulation, simulate
+from tests.harness.simulation import cli
+from tests.harness.simulation.clients import Client
+from tests.harness.simulation.memory import algorithm, state_machine
+from tests.harness.simulation.plan import draw
+from tests.harness.simulation.recording import Recording, difference
+from tests.harness.simulation.simulation import Report, Simulation, simulate
 from tests.support.compiled import plain_only
 from tests.support.long_tests import slow_test
 

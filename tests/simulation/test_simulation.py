@@ -10,13 +10,20 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.replica.replica import Replica
-from raftkv.state.machine import StateMachine
-from tests.linearizability.checker import check
-from tests.simulation.clients import Client
-from tests.simulation.plan import DELETIONS_FROM, EXTRA_ROUNDS_BELOW, FIREWALLS_FROM, WRONG_MTU_FROM, Fault, draw
-from tests.simulation.simulation import Report, Simulation, simulate
-from tests.simulation.summary import EXPECTED, replay_command, summarize
+from raftkv.core.replica.replica import Replica
+from raftkv.core.state.machine import StateMachine
+from tests.harness.linearizability.checker import check
+from tests.harness.simulation.clients import Client
+from tests.harness.simulation.plan import (
+    DELETIONS_FROM,
+    EXTRA_ROUNDS_BELOW,
+    FIREWALLS_FROM,
+    WRONG_MTU_FROM,
+    Fault,
+    draw,
+)
+from tests.harness.simulation.simulation import Report, Simulation, simulate
+from tests.harness.simulation.summary import EXPECTED, replay_command, summarize
 from tests.support.long_tests import LONG, long_test, slow_test, slow_variants
 from tests.support.memory_disk import SECTOR_BYTES
 
@@ -111,7 +118,7 @@ def test_a_seed_with_users_gives_the_same_trace_on_a_slow_machine() -> None:
     program = """if True:
         import itertools, time
         time.time = time.monotonic = time.perf_counter = itertools.count(time.time(), 600).__next__
-        from tests.simulation.simulation import simulate
+        from tests.harness.simulation.simulation import simulate
         simulate(412, print)
     """
     assert draw(412).has_users
@@ -147,7 +154,7 @@ def test_an_endless_loop_in_a_member_is_noticed(monkeypatch: pytest.MonkeyPatch)
         while True:
             pass
 
-    monkeypatch.setattr("tests.simulation.simulation._CPU_SECONDS", 0.2)
+    monkeypatch.setattr("tests.harness.simulation.simulation._CPU_SECONDS", 0.2)
     monkeypatch.setattr(Replica, "run_round", go_round)
     assert simulate(5).violation.startswith("no end within 0.2 s of computing")
 
@@ -204,7 +211,7 @@ def test_workers_take_and_acknowledge_jobs_in_groups() -> None:
 
 @slow_test
 def test_an_undecided_history_is_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("tests.simulation.simulation.check", partial(check, max_configurations=1))
+    monkeypatch.setattr("tests.harness.simulation.simulation.check", partial(check, max_configurations=1))
     assert simulate(5).violation.startswith("UNDECIDED: ")
 
 

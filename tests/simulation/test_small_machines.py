@@ -2,9 +2,9 @@
 
 from collections import Counter
 
-from tests.simulation.plan import SMALL_MACHINES_EVERY, SMALL_MACHINES_FROM, Fault, draw
-from tests.simulation.simulation import simulate
-from tests.simulation.summary import EXPECTED, replay_command
+from tests.harness.simulation.plan import SMALL_MACHINES_EVERY, SMALL_MACHINES_FROM, Fault, draw
+from tests.harness.simulation.simulation import simulate
+from tests.harness.simulation.summary import EXPECTED, replay_command
 from tests.support.long_tests import slow_test
 
 

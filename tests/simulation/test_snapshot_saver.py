@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.simulation.etcd.service import virtual_time
-from tests.simulation.plan import draw
-from tests.simulation.simulation import Simulation
+from tests.harness.simulation.etcd.service import virtual_time
+from tests.harness.simulation.plan import draw
+from tests.harness.simulation.simulation import Simulation
 from tests.support.long_tests import LONG, slow_test
 
 

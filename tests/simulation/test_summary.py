@@ -7,11 +7,11 @@ from dataclasses import replace
 
 import pytest
 
-from tests.simulation import cli
-from tests.simulation.disk import Boundary
-from tests.simulation.plan import DELETIONS_FROM, Fault
-from tests.simulation.simulation import Report
-from tests.simulation.summary import ENOUGH_SEEDS, EXPECTED, Summary, summarize
+from tests.harness.simulation import cli
+from tests.harness.simulation.disk import Boundary
+from tests.harness.simulation.plan import DELETIONS_FROM, Fault
+from tests.harness.simulation.simulation import Report
+from tests.harness.simulation.summary import ENOUGH_SEEDS, EXPECTED, Summary, summarize
 from tests.support.long_tests import slow_variants
 
 EVERYTHING = Counter({(table, row): 1 for table, rows in EXPECTED.items() for row in rows})

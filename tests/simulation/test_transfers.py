@@ -7,18 +7,18 @@ from dataclasses import replace
 
 import pytest
 
-from raftkv.raft import transfer as steps
-from raftkv.raft.core import Raft
-from raftkv.raft.member import Leader, Transfer
-from raftkv.raft.messages import TimeoutNow
-from raftkv.raft.tracker.lease import Promises
-from raftkv.raft.types import Leadership
-from tests.simulation import transfers
-from tests.simulation.fault_context import FaultContext
-from tests.simulation.member import Member
-from tests.simulation.plan import Fault, draw
-from tests.simulation.simulation import Simulation, trace_of
-from tests.simulation.world import Violation
+from raftkv.core.raft import transfer as steps
+from raftkv.core.raft.core import Raft
+from raftkv.core.raft.member import Leader, Transfer
+from raftkv.core.raft.messages import TimeoutNow
+from raftkv.core.raft.tracker.lease import Promises
+from raftkv.core.raft.types import Leadership
+from tests.harness.simulation import transfers
+from tests.harness.simulation.fault_context import FaultContext
+from tests.harness.simulation.member import Member
+from tests.harness.simulation.plan import Fault, draw
+from tests.harness.simulation.simulation import Simulation, trace_of
+from tests.harness.simulation.world import Violation
 from tests.support.long_tests import long_test
 
 Scenario = Callable[[FaultContext, Member], None]

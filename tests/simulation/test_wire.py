@@ -11,25 +11,25 @@ from dataclasses import replace
 
 import pytest
 
-from raftkv.peers.conversion import (
-    Request,
-    reply_from_wire,
-    reply_to_wire,
-    request_from_wire,
-    request_to_wire,
-)
-from raftkv.peers.membership import Membership
-from raftkv.raft.messages import (
+from raftkv.core.raft.messages import (
     AppendEntries,
     InstallSnapshot,
     InstallSnapshotReply,
     Message,
     TimeoutNowReply,
 )
-from tests.simulation.network import Network, Packet
-from tests.simulation.simulation import simulate
-from tests.simulation.snapshot_streams import SnapshotPacket
-from tests.simulation.summary import replay_command
+from raftkv.server.peers.membership import Membership
+from raftkv.server.peers.transport.conversion import (
+    Request,
+    reply_from_wire,
+    reply_to_wire,
+    request_from_wire,
+    request_to_wire,
+)
+from tests.harness.simulation.network import Network, Packet
+from tests.harness.simulation.simulation import simulate
+from tests.harness.simulation.snapshot_streams import SnapshotPacket
+from tests.harness.simulation.summary import replay_command
 from tests.support.long_tests import LONG, slow_test
 
 
@@ -56,7 +56,7 @@ def test_each_message_is_the_same_after_encoding(seed: int, monkeypatch: pytest.
     send = Network.send
 
     def send_and_compare(network: Network, source: str, target: str, packet: Packet, delay: float = 0.0) -> None:
-        # Snapshots have messages of their own (tests/peers/test_snapshot_protocol.py).
+        # Snapshots have messages of their own (tests/modules/server/peers/snapshot/test_protocol.py).
         is_snapshot = isinstance(packet, SnapshotPacket)
         if network.links[source, target].between_members and not is_snapshot:
             seen[type(packet).__name__] += 1

@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 
-from raftkv.protocol import clock as node_clock
-from tests.simulation.plan import Fault, draw
-from tests.simulation.simulation import Simulation
-from tests.simulation.world import Clock, Violation, World
+from raftkv.common.system import clock as node_clock
+from tests.harness.simulation.plan import Fault, draw
+from tests.harness.simulation.simulation import Simulation
+from tests.harness.simulation.world import Clock, Violation, World
 from tests.support.long_tests import slow_test
 
 
@@ -25,7 +25,7 @@ def test_events_happen_in_the_order_of_time_and_then_of_scheduling() -> None:
 
 
 def test_an_endless_run_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("tests.simulation.world._EVENTS_MAX", 100)
+    monkeypatch.setattr("tests.harness.simulation.world._EVENTS_MAX", 100)
     world = World(seed=1)
 
     def again() -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.contrib.conftest import nodes, start  # noqa: F401
+from tests.modules.contrib.conftest import nodes, start  # noqa: F401
 
 
 @pytest.fixture(scope="module")

@@ -10,7 +10,7 @@ from concurrent.futures import wait
 import pytest
 
 from raftkv import Client, NotApplied, OutcomeUnknown
-from raftkv.rpc.transports import TRANSPORTS
+from raftkv.common.rpc.transports import TRANSPORTS
 from tests.processes.test_durability import slow_syncs
 from tests.stack.proxies import (
     Haproxy,

@@ -12,13 +12,13 @@ from raftkv import OutcomeUnknown
 from raftkv.client.discovery.known_member import KnownMember
 from raftkv.client.pipeline.connection import GREETING
 from raftkv.client.pipeline.supervisor import Supervisor
-from raftkv.protocol.member_call import MemberCall
-from raftkv.rpc import StatusCode, frames
-from raftkv.rpc.transports import TRANSPORTS, stream_type
+from raftkv.common.protocol.member_call import MemberCall
+from raftkv.common.rpc import StatusCode, frames
+from raftkv.common.rpc.transports import TRANSPORTS, stream_type
 from raftkv.wire.raft_pb2 import ClientReply
-from tests.client.pipeline.test_session import TIMEOUT, Network
-from tests.rpc.sockets.test_connecting import reached, resolver, servers  # noqa: F401
-from tests.rpc.test_stream import BEGIN, END, Opened, grpc_server, own_server
+from tests.modules.client.pipeline.test_session import TIMEOUT, Network
+from tests.modules.common.rpc.sockets.test_connecting import reached, resolver, servers  # noqa: F401
+from tests.modules.common.rpc.test_stream import BEGIN, END, Opened, grpc_server, own_server
 from tests.support.bare_rpc import bare_server, message
 from tests.support.long_tests import merge_test, quick_test
 from tests.support.platforms import needs_loopback_addresses

@@ -4,8 +4,8 @@ import shutil
 from contextlib import contextmanager
 
 from raftkv import Client, Error
-from raftkv.cli.cluster.folder import read_ca, read_key, write_file
-from raftkv.node.certificates import new_certificate
+from raftkv.tools.certificates import new_certificate
+from raftkv.tools.deploy.folder import read_ca, read_key, write_file
 from tests.support.processes import wait_until
 from tests.support.secured_cluster import SecuredCluster
 from tests.support.settings import FAIRLY_STEADY

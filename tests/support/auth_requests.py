@@ -5,10 +5,10 @@ from __future__ import annotations
 import random
 from typing import Any
 
-from raftkv.protocol.operations import Operation, encode_operations
-from raftkv.protocol.requests import RequestKind, request_operation
-from raftkv.raft.types import Proposal
-from raftkv.state.entries import proposal_of
+from raftkv.common.protocol.operations import Operation, encode_operations
+from raftkv.common.protocol.requests import RequestKind, request_operation
+from raftkv.core.raft.types import Proposal
+from raftkv.core.state.entries import proposal_of
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _NAMES = ["root", "a", "b", ""]

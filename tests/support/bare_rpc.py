@@ -14,12 +14,12 @@ from typing import NamedTuple
 
 import hpack
 
-from raftkv.rpc import frames, messages
-from raftkv.rpc.call import Call, Receiver
-from raftkv.rpc.connection import RpcMethod, ServerConnection
-from raftkv.rpc.frames import END_HEADERS, END_STREAM, frame
-from raftkv.rpc.server import SILENCE_S, RpcServer
-from raftkv.rpc.tls.server import ServerTls
+from raftkv.common.rpc import frames, messages
+from raftkv.common.rpc.call import Call, Receiver
+from raftkv.common.rpc.connection import RpcMethod, ServerConnection
+from raftkv.common.rpc.frames import END_HEADERS, END_STREAM, frame
+from raftkv.common.rpc.server import SILENCE_S, RpcServer
+from raftkv.common.rpc.tls.server import ServerTls
 from tests.support.processes import wait_until
 
 HUGE = frames.settings((frames.INITIAL_WINDOW_SIZE, frames.LARGEST_WINDOW)) + frames.window_update(

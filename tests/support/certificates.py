@@ -10,9 +10,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from raftkv.node.certificates import new_ca, new_certificate
-from raftkv.rpc.tls.files import Pair, PemFile
-from raftkv.rpc.tls.server import ClientAccess, ServerTls
+from raftkv.common.rpc.tls.files import Pair, PemFile
+from raftkv.common.rpc.tls.server import ClientAccess, ServerTls
+from raftkv.tools.certificates import new_ca, new_certificate
 
 LOCAL = ("localhost", "127.0.0.1", "::1")
 

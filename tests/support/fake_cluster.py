@@ -29,16 +29,16 @@ from typing import Any, NoReturn
 
 import grpc
 
-from raftkv.api.native.key_lists import keys_with_prefix
-from raftkv.api.native.replies import reply_with_results, reply_with_values
-from raftkv.protocol.operations import Batch, SizeLimits, decode_batch, find_refused, without_operations
-from raftkv.protocol.relay import PING
-from raftkv.protocol.versions import STATE_VERSION
-from raftkv.raft.types import EntryKind
-from raftkv.rpc.errors import RpcError
-from raftkv.server.limits import invalid
-from raftkv.state.etcd.ranges import read_range
-from raftkv.state.machine import StateMachine
+from raftkv.common.protocol.operations import Batch, SizeLimits, decode_batch, find_refused, without_operations
+from raftkv.common.protocol.relay import PING
+from raftkv.common.protocol.versions import STATE_VERSION
+from raftkv.common.rpc.errors import RpcError
+from raftkv.core.raft.types import EntryKind
+from raftkv.core.state.etcd.ranges import read_range
+from raftkv.core.state.machine import StateMachine
+from raftkv.server.api.native.key_lists import keys_with_prefix
+from raftkv.server.api.native.replies import reply_with_results, reply_with_values
+from raftkv.server.services.admission.limits import invalid
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 from raftkv.wire.raft_pb2 import (
     BackupReply,

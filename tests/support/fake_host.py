@@ -12,21 +12,13 @@ from typing import Any, NamedTuple
 
 import grpc
 
-from raftkv.api.guard import Guard
-from raftkv.api.listener import Listener, ListenerLimits
-from raftkv.api.native.context import ClientContext
-from raftkv.api.native.service import NativeApi
-from raftkv.api.peer_calls import PeerApi, PeerCalls
-from raftkv.api.standard.health import register_health
-from raftkv.api.standard.reflection import register_reflection
-from raftkv.config import NodeConfig
-from raftkv.node.settings import service_limits
-from raftkv.peers.conversion import Request
-from raftkv.peers.membership import Membership
-from raftkv.peers.snapshot_protocol import IncomingSnapshot
-from raftkv.peers.snapshot_receiver import SnapshotReceiver
-from raftkv.protocol.operations import Operation, Result
-from raftkv.raft.messages import (
+from raftkv.common.protocol.operations import Operation, Result
+from raftkv.common.rpc import StatusCode
+from raftkv.common.rpc.counting.calls import Calls
+from raftkv.common.rpc.headers import RequestHeaders
+from raftkv.common.rpc.methods import Methods
+from raftkv.common.rpc.sockets.accounts import MEMBERS, Account
+from raftkv.core.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
     InstallSnapshot,
@@ -35,20 +27,28 @@ from raftkv.raft.messages import (
     RequestVoteReply,
     TimeoutNowReply,
 )
-from raftkv.raft.types import Configuration, Entry
-from raftkv.replica.inputs import Applied, Input, NotLeader, Query, Served, SnapshotReceived, Write
-from raftkv.replica.replica import ReplicaStatus
-from raftkv.rpc import StatusCode
-from raftkv.rpc.counting.calls import Calls
-from raftkv.rpc.headers import RequestHeaders
-from raftkv.rpc.methods import Methods
-from raftkv.rpc.sockets.accounts import MEMBERS, Account
-from raftkv.server.access.callers import Callers
-from raftkv.server.limits import ServiceLimits
-from raftkv.server.server import Server
-from raftkv.state.hooks import Hooks
-from raftkv.state.machine import StateMachine
-from raftkv.state.store import Found
+from raftkv.core.raft.types import Configuration, Entry
+from raftkv.core.replica.inputs import Applied, Input, NotLeader, Query, Served, SnapshotReceived, Write
+from raftkv.core.replica.replica import ReplicaStatus
+from raftkv.core.state.hooks import Hooks
+from raftkv.core.state.machine import StateMachine
+from raftkv.core.state.store import Found
+from raftkv.server.api.authenticator import Guard
+from raftkv.server.api.listener import Listener, ListenerLimits
+from raftkv.server.api.native.context import ClientContext
+from raftkv.server.api.native.service import NativeApi
+from raftkv.server.api.peer_calls import PeerApi, PeerCalls
+from raftkv.server.api.standard.health import register_health
+from raftkv.server.api.standard.reflection import register_reflection
+from raftkv.server.config import NodeConfig
+from raftkv.server.node.settings import service_limits
+from raftkv.server.peers.membership import Membership
+from raftkv.server.peers.snapshot.protocol import IncomingSnapshot
+from raftkv.server.peers.snapshot.receiver import SnapshotReceiver
+from raftkv.server.peers.transport.conversion import Request
+from raftkv.server.services.admission.limits import ServiceLimits
+from raftkv.server.services.auth.callers import Callers
+from raftkv.server.services.server import Server
 from raftkv.wire import raft_pb2 as wire
 from tests.support.memory_storage import MemoryStorage
 from tests.support.processes import free_port

@@ -8,7 +8,7 @@ from typing import Any
 
 import grpc
 
-from raftkv.rpc.errors import TRAILER
+from raftkv.common.rpc.errors import TRAILER
 from raftkv.wire.etcd.rpc_pb2 import AuthenticateRequest, AuthenticateResponse
 
 _AUTHENTICATE = "/etcdserverpb.Auth/Authenticate"

@@ -10,8 +10,8 @@ from collections.abc import Mapping, Sequence
 from functools import cache
 from pathlib import Path
 
-from raftkv.local import forks as launcher
-from raftkv.local.forks import Launcher, Program
+from raftkv.tools.local import forks as launcher
+from raftkv.tools.local.forks import Launcher, Program
 
 ROOT = Path(__file__).resolve().parents[2]
 PROGRAMS = tuple(str(ROOT / name) for name in ("raft_node.py", "client.py", "storage.py"))
@@ -37,6 +37,6 @@ class Fork(Program):
 @cache
 def _launcher() -> Launcher:
     prompt = "prompt_toolkit.shortcuts", "rich.console", "rich.table"  # which the client imports when it needs them
-    started = Launcher("raftkv.cli.node", "raftkv.cli.client", "raftkv.cli.dump", *prompt)
+    started = Launcher("raftkv.tools.daemon.main", "raftkv.tools.shell.main", "raftkv.tools.datadir.dump", *prompt)
     atexit.register(started.close)
     return started

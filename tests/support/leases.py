@@ -3,10 +3,10 @@ anew."""
 
 from __future__ import annotations
 
-from raftkv.raft.core import Raft
-from raftkv.raft.member import Leader
-from raftkv.raft.tracker.lease import LeaderLease
-from raftkv.raft.tracker.quorum import reached_by_quorum
+from raftkv.core.raft.core import Raft
+from raftkv.core.raft.member import Leader
+from raftkv.core.raft.tracker.lease import LeaderLease
+from raftkv.core.raft.tracker.quorum import reached_by_quorum
 
 
 def lease_due(raft: Raft) -> LeaderLease | None:

@@ -16,10 +16,10 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TypeVar
 
-from raftkv.raft.configuration import Change, encode_configuration
-from raftkv.raft.core import Raft, Ready
-from raftkv.raft.member import ROLE_NAMES, Candidate, Follower, Leader, PreCandidate
-from raftkv.raft.messages import (
+from raftkv.core.raft.configuration import Change, encode_configuration
+from raftkv.core.raft.core import Raft, Ready
+from raftkv.core.raft.member import ROLE_NAMES, Candidate, Follower, Leader, PreCandidate
+from raftkv.core.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
     InstallSnapshot,
@@ -30,7 +30,7 @@ from raftkv.raft.messages import (
     TimeoutNow,
     TimeoutNowReply,
 )
-from raftkv.raft.types import (
+from raftkv.core.raft.types import (
     ORIGIN,
     Config,
     Configuration,
@@ -42,7 +42,7 @@ from raftkv.raft.types import (
     Proposal,
     SnapshotMeta,
 )
-from raftkv.storage.interface import SnapshotWriter
+from raftkv.core.storage.interface import SnapshotWriter
 from tests.support.memory_storage import MemoryStorage
 
 DEFAULTS = Config()

@@ -7,15 +7,15 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from raftkv.protocol.operations import Code, Operation, Result, Status, encode_operations
-from raftkv.raft.member import Leader
-from raftkv.raft.messages import (
+from raftkv.common.protocol.operations import Code, Operation, Result, Status, encode_operations
+from raftkv.core.raft.member import Leader
+from raftkv.core.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
     Message,
     RequestVoteReply,
 )
-from raftkv.raft.types import (
+from raftkv.core.raft.types import (
     Config,
     Configuration,
     Entry,
@@ -24,16 +24,16 @@ from raftkv.raft.types import (
     LogPosition,
     Proposal,
 )
-from raftkv.replica.inputs import (
+from raftkv.core.replica.inputs import (
     Outcome,
     Query,
     Write,
 )
-from raftkv.replica.replica import Replica
-from raftkv.replica.saving import Save, SnapshotFailed, SnapshotSaved, load_snapshot, write_snapshot
-from raftkv.replica.snapshots import SnapshotPolicy
-from raftkv.state.machine import StateMachine
-from raftkv.storage.interface import LogStorage
+from raftkv.core.replica.replica import Replica
+from raftkv.core.replica.saving import Save, SnapshotFailed, SnapshotSaved, load_snapshot, write_snapshot
+from raftkv.core.replica.snapshots import SnapshotPolicy
+from raftkv.core.state.machine import StateMachine
+from raftkv.core.storage.interface import LogStorage
 from tests.support.memory_storage import MemoryStorage
 from tests.support.raft_member import Machine, Response
 from tests.support.snapshots import NoSaver

@@ -6,11 +6,11 @@ from collections.abc import Iterator
 from hashlib import blake2b
 from typing import NamedTuple
 
-from raftkv.state.auth.auth import NO_AUTH
-from raftkv.state.auth.auth_format import encode_auth
-from raftkv.state.machine import StateMachine
-from raftkv.state.record import VERSION_MASK, lease_of, unpack_head, value_of
-from raftkv.state.store import Store
+from raftkv.core.state.auth.auth import NO_AUTH
+from raftkv.core.state.auth.auth_format import encode_auth
+from raftkv.core.state.machine import StateMachine
+from raftkv.core.state.record import VERSION_MASK, lease_of, unpack_head, value_of
+from raftkv.core.state.store import Store
 
 
 class Record(NamedTuple):

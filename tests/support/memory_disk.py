@@ -1,4 +1,4 @@
-"""A disk in memory that can lose what was not synced. `MemoryDisk` is a `raftkv.storage.disk.Disk`.
+"""A disk in memory that can lose what was not synced. `MemoryDisk` is a `raftkv.core.storage.disk.Disk`.
 
 Every file and directory has its present content, as in the page cache, and its durable content. A change applies to the
 first, and a sync applies it to the second. There are two ways to crash:
@@ -26,7 +26,7 @@ import random
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
-from raftkv.storage.interface import FileSystem
+from raftkv.core.storage.interface import FileSystem
 
 SECTOR_BYTES = 512
 

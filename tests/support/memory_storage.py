@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from raftkv.storage import memory
-from raftkv.storage.interface import Identity, StorageError
+from raftkv.core.storage import memory
+from raftkv.core.storage.interface import Identity, StorageError
 
 
 class MemoryStorage(memory.MemoryStorage):

@@ -71,7 +71,7 @@ class MockFiles:
             "fcntl": SimpleNamespace(),
         }
         vars(imports["os"]).pop("fdatasync", None)
-        imports["raftkv.storage"] = SimpleNamespace(windows=_load("storage/windows.py", imports))
+        imports["raftkv.core.storage"] = SimpleNamespace(windows=_load("storage/windows.py", imports))
         self.module = _load("storage/disk.py", imports)
         self.disk = self.module.OS_DISK
 
@@ -113,15 +113,15 @@ class MockFiles:
 
 
 class MockSockets:
-    """Winsock on real sockets. `module` is rpc/sockets/system.py on top of it."""
+    """Winsock on real sockets. `module` is system/sockets.py on top of it."""
 
     def __init__(self, build=22631):
         self.controls = []
         """The code and the input of each WSAIoctl."""
         winsock = SimpleNamespace(select=self._select, WSAIoctl=self._control)
         imports = {"ctypes": _like(ctypes, WinDLL=lambda *_, **__: winsock, FormatError=lambda _: _TRANSLATED)}
-        imports["raftkv.rpc.sockets"] = SimpleNamespace(windows=_load("rpc/sockets/windows.py", imports, build))
-        self.module = _load("rpc/sockets/system.py", imports)
+        imports["raftkv.common.rpc.sockets"] = SimpleNamespace(windows=_load("system/winsock.py", imports, build))
+        self.module = _load("system/sockets.py", imports)
 
     def _control(self, handle, code, value, size, *_):
         self.controls.append((code.value, value[:size]))

@@ -10,16 +10,16 @@ from typing import Any
 
 import grpc
 
-from raftkv.api.http.exposition import values
-from raftkv.api.listener import Listener
-from raftkv.config import NodeConfig
-from raftkv.node.node import NodeRuntime
-from raftkv.node.opening import listener_for
-from raftkv.protocol.versions import STATE_VERSION
-from raftkv.raft.member import Follower, PreCandidate
-from raftkv.replica.inputs import Unreachable
-from raftkv.storage import Storage
-from raftkv.storage.interface import LogStorage
+from raftkv.common.protocol.versions import STATE_VERSION
+from raftkv.core.raft.member import Follower, PreCandidate
+from raftkv.core.replica.inputs import Unreachable
+from raftkv.core.storage import Storage
+from raftkv.core.storage.interface import LogStorage
+from raftkv.server.api.http.exposition import values
+from raftkv.server.api.listener import Listener
+from raftkv.server.config import NodeConfig
+from raftkv.server.node.node import NodeRuntime
+from raftkv.server.node.startup import listener_for
 from raftkv.wire import raft_pb2 as wire
 from tests.support.machines import digest_of
 from tests.support.processes import free_addresses, wait_until

@@ -6,7 +6,7 @@ import runpy
 import sys
 import termios
 
-from raftkv.cli import startup
+from raftkv.tools.console import startup
 
 if __name__ == "__main__":
     if os.getsid(0) != os.getpid():

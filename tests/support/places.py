@@ -1,8 +1,8 @@
 """Asks real members for a node's place, as a node does that starts."""
 
-from raftkv.node.joining import RemotePeers
-from raftkv.peers.belonging.start import decide_start
-from raftkv.peers.belonging.types import CommandLine, Place
+from raftkv.server.node.joining import RemotePeers
+from raftkv.server.peers.bootstrap.start import decide_start
+from raftkv.server.peers.bootstrap.types import CommandLine, Place
 
 
 def find_place(member, known, addresses, repairs=True) -> Place:

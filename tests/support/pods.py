@@ -75,7 +75,7 @@ class Pods:
         for pod in pods:
             if pod not in self._processes or self._processes[pod].poll() is not None:
                 with open(self.directory / f"{pod}.log", "a") as log:
-                    self._processes[pod] = self._run(pod, pod_in(self.manifest), "raftkv.cli.node", [], log)
+                    self._processes[pod] = self._run(pod, pod_in(self.manifest), "raftkv.tools.daemon.main", [], log)
 
     def close(self):
         for process in self._processes.values():

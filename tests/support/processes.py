@@ -20,8 +20,8 @@ from typing import Final, TypeVar
 import grpc
 
 from raftkv import Client
-from raftkv.local.process import START_SECONDS as START_SECONDS
-from raftkv.local.process import NodeProcess, pause
+from raftkv.tools.local.process import START_SECONDS as START_SECONDS
+from raftkv.tools.local.process import NodeProcess, pause
 from raftkv.wire import raft_pb2 as wire
 from tests.support import forks
 from tests.support.plain_caller import PlainCaller as PlainCaller

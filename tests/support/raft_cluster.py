@@ -23,16 +23,15 @@ from dataclasses import replace
 from itertools import combinations
 from typing import Any
 
-from raftkv.peers.conversion import Request
-from raftkv.protocol.operations import Batch, Operation, encode_batch
-from raftkv.raft.configuration import Add, Change, Remove
-from raftkv.raft.messages import (
+from raftkv.common.protocol.operations import Batch, Operation, encode_batch
+from raftkv.core.raft.configuration import Add, Change, Remove
+from raftkv.core.raft.messages import (
     InstallSnapshot,
     InstallSnapshotReply,
     Message,
 )
-from raftkv.raft.types import Config, Configuration, Entry, EntryKind, HardState, Proposal
-from raftkv.replica.inputs import (
+from raftkv.core.raft.types import Config, Configuration, Entry, EntryKind, HardState, Proposal
+from raftkv.core.replica.inputs import (
     Applied,
     ConfigurationChange,
     Input,
@@ -44,11 +43,12 @@ from raftkv.replica.inputs import (
     Unreachable,
     Write,
 )
-from raftkv.replica.replica import Replica
-from raftkv.replica.saving import load_snapshot
-from raftkv.replica.snapshots import SnapshotPolicy
-from raftkv.state.machine import StateMachine
-from raftkv.state.snapshot_format import decode
+from raftkv.core.replica.replica import Replica
+from raftkv.core.replica.saving import load_snapshot
+from raftkv.core.replica.snapshots import SnapshotPolicy
+from raftkv.core.state.machine import StateMachine
+from raftkv.core.state.snapshot_format import decode
+from raftkv.server.peers.transport.conversion import Request
 from tests.support.leases import lease_due
 from tests.support.memory_storage import MemoryStorage
 from tests.support.raft_member import Fixed, Machine, Member, Packed, Response, entries_of

@@ -6,19 +6,19 @@ import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from raftkv.protocol.operations import Result
-from raftkv.raft.core import Raft
-from raftkv.raft.member import Leader
-from raftkv.raft.messages import (
+from raftkv.common.protocol.operations import Result
+from raftkv.core.raft.core import Raft
+from raftkv.core.raft.member import Leader
+from raftkv.core.raft.messages import (
     InstallSnapshot,
 )
-from raftkv.raft.types import NO_MEMBERS, Configuration, Entry, EntryKind
-from raftkv.replica.inputs import (
+from raftkv.core.raft.types import NO_MEMBERS, Configuration, Entry, EntryKind
+from raftkv.core.replica.inputs import (
     Input,
     Outcome,
 )
-from raftkv.replica.replica import Replica
-from raftkv.state.machine import StateMachine
+from raftkv.core.replica.replica import Replica
+from raftkv.core.state.machine import StateMachine
 from tests.support.memory_storage import MemoryStorage
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftkv.raft.messages import (
+from raftkv.core.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
     InstallSnapshot,
@@ -12,7 +12,7 @@ from raftkv.raft.messages import (
     TimeoutNow,
     TimeoutNowReply,
 )
-from raftkv.raft.types import Entry, LogPosition
+from raftkv.core.raft.types import Entry, LogPosition
 
 
 def tell_event(when: float, what: str | Message, lost: bool) -> str:

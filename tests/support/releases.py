@@ -3,6 +3,7 @@
 As a program, it fails if the history lacks one of them. .ci/run runs it, since pytest only skips the tests then.
 """
 
+import re
 import shutil
 import subprocess
 import sys
@@ -50,6 +51,11 @@ def program_of(commit, directory):
     directory.mkdir(exist_ok=True)
     subprocess.run(["tar", "-x", "-C", directory], input=archive.stdout, check=True)
     return directory / "raft_node.py"
+
+
+def ungrouped(source):
+    """Rewrite a program's imports from `core/` and `common/` for the releases up to 1.10.0, which lack these groups."""
+    return re.sub(r"raftkv\.(?:core|common)\.", "raftkv.", source)
 
 
 if __name__ == "__main__" and (missing := [commit for commit in COMMITS if not has_commit(commit)]):

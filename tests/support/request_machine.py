@@ -1,11 +1,11 @@
 """A state machine that takes the requests of etcd's API."""
 
-from raftkv.protocol.operations import encode_operations
-from raftkv.protocol.requests import put_operation
-from raftkv.raft.types import Entry, EntryKind
-from raftkv.state.hooks import NO_HOOKS
-from raftkv.state.machine import StateMachine
-from raftkv.state.term_settings import TermSettings, encode_settings
+from raftkv.common.protocol.operations import encode_operations
+from raftkv.common.protocol.requests import put_operation
+from raftkv.core.raft.types import Entry, EntryKind
+from raftkv.core.state.hooks import NO_HOOKS
+from raftkv.core.state.machine import StateMachine
+from raftkv.core.state.term_settings import TermSettings, encode_settings
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 SETTINGS = TermSettings(bytes(16), 100, 10**6, 1000, 0, max_history_changes=100, max_history_bytes=1 << 20)

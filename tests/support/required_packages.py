@@ -3,8 +3,8 @@
 import sys
 from importlib.util import find_spec
 
-from raftkv.cli.startup import PACKAGES
-from raftkv.protocol.packages import ROOT, install_command
+from raftkv.common.system.packages import ROOT, install_command
+from raftkv.tools.console.startup import PACKAGES
 
 REQUIRED = {"hypothesis": "hypothesis", "pytest_timeout": "pytest-timeout", **PACKAGES}
 """Import name -> name at PyPI."""

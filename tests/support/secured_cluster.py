@@ -17,9 +17,9 @@ import sys
 from pathlib import Path
 
 from raftkv import Client
-from raftkv.cli.cluster.folder import read_description
 from raftkv.client.access.access import make_access
 from raftkv.testing.cluster import has_all_features
+from raftkv.tools.deploy.folder import read_description
 from tests.support.ports import free_ports_in_a_row
 from tests.support.processes import ROOT, wait_until
 from tests.support.standalone import StandaloneCluster, StandaloneNode, tied_to_this_process

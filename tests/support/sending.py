@@ -10,11 +10,11 @@ from typing import Any
 
 import grpc
 
-from raftkv.peers.membership import Membership
-from raftkv.peers.sender import PeerSender, SendingLimits
-from raftkv.protocol import clock
-from raftkv.raft.messages import AppendEntries, AppendEntriesReply, Reply, RequestVote
-from raftkv.raft.types import ORIGIN, Entry, EntryKind
+from raftkv.common.system import clock
+from raftkv.core.raft.messages import AppendEntries, AppendEntriesReply, Reply, RequestVote
+from raftkv.core.raft.types import ORIGIN, Entry, EntryKind
+from raftkv.server.peers.membership import Membership
+from raftkv.server.peers.transport.sender import PeerSender, SendingLimits
 from raftkv.wire import raft_pb2 as wire
 from tests.support.processes import free_port, wait_until
 

@@ -3,8 +3,8 @@
 import os
 import subprocess
 
-from raftkv.cli.cluster.folder import write_addresses, write_certificate, write_file
-from raftkv.cli.cluster.setup import main
+from raftkv.tools.deploy.folder import write_addresses, write_certificate, write_file
+from raftkv.tools.deploy.setup import main
 from tests.support.programs import run_main
 
 HOSTS = ("kv-0", "kv-1", "kv-2")

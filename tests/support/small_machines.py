@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from raftkv import NotApplied
-from raftkv.doctor.diagnosis import diagnose
+from raftkv.tools.doctor.diagnosis import diagnose
 
 MIB = 1 << 20
 PAGE = os.urandom(100_000)

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from raftkv.raft.types import Entry, EntryKind, SnapshotMeta
-from raftkv.replica.saving import Save
-from raftkv.state.machine import StateMachine
-from raftkv.state.snapshot_format import encode, meta_of
-from raftkv.storage.interface import LogStorage, SnapshotWriter
+from raftkv.core.raft.types import Entry, EntryKind, SnapshotMeta
+from raftkv.core.replica.saving import Save
+from raftkv.core.state.machine import StateMachine
+from raftkv.core.state.snapshot_format import encode, meta_of
+from raftkv.core.storage.interface import LogStorage, SnapshotWriter
 
 
 class NoSaver:

@@ -11,13 +11,13 @@ from typing import Final
 
 from raftkv.client.access.access import make_access
 from raftkv.client.client import Client
-from raftkv.local.calls import LocalMember
-from raftkv.local.ports import ReservedPort
-from raftkv.local.process import SIGKILL, START_SECONDS, Process, wait_until
 from raftkv.testing.cluster import RaftCluster, has_all_features, is_settled, write_config
+from raftkv.tools.local.calls import LocalMember
+from raftkv.tools.local.ports import ReservedPort
+from raftkv.tools.local.process import SIGKILL, START_SECONDS, Process, wait_until
 from raftkv.version import __version__
 
-NODE: Final = ("-c", "import sys; from raftkv.cli.node import main; sys.exit(main())")
+NODE: Final = ("-c", "import sys; from raftkv.tools.daemon.main import main; sys.exit(main())")
 """Arguments for Python that run a node."""
 
 

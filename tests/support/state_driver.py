@@ -2,11 +2,11 @@
 
 from dataclasses import replace
 
-from raftkv.protocol.operations import Batch, Code, Operation, Result, Status, encode_batch
-from raftkv.raft.types import Entry, EntryKind
-from raftkv.state.hooks import NO_HOOKS, Hooks
-from raftkv.state.machine import StateMachine
-from raftkv.state.term_settings import TermSettings, encode_settings
+from raftkv.common.protocol.operations import Batch, Code, Operation, Result, Status, encode_batch
+from raftkv.core.raft.types import Entry, EntryKind
+from raftkv.core.state.hooks import NO_HOOKS, Hooks
+from raftkv.core.state.machine import StateMachine
+from raftkv.core.state.term_settings import TermSettings, encode_settings
 
 SETTINGS = TermSettings(cluster_id=b"c" * 16, max_sessions=3, session_timeout_ms=1000, max_unanswered=4)
 

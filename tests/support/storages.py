@@ -8,9 +8,9 @@ from itertools import count
 
 import pytest
 
-from raftkv.raft.types import Entry, EntryKind, HardState, LogPosition, SnapshotMeta
-from raftkv.storage import Storage
-from raftkv.storage.interface import REPAIR, StorageError
+from raftkv.core.raft.types import Entry, EntryKind, HardState, LogPosition, SnapshotMeta
+from raftkv.core.storage import Storage
+from raftkv.core.storage.interface import REPAIR, StorageError
 from tests.support.memory_disk import MemoryDisk
 
 DIRECTORY = "/node"

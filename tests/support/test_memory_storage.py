@@ -1,11 +1,12 @@
-"""`MemoryStorage` can fail. What it has in common with `Storage` is tested in tests/storage/test_interface.py."""
+"""`MemoryStorage` can fail. What it has in common with `Storage` is tested in
+tests/modules/core/storage/test_interface.py."""
 
 from dataclasses import replace
 
 import pytest
 
-from raftkv.raft.types import HardState
-from raftkv.storage.interface import StorageError
+from raftkv.core.raft.types import HardState
+from raftkv.core.storage.interface import StorageError
 from tests.support.memory_storage import MemoryStorage
 from tests.support.storages import append, entries
 

@@ -6,8 +6,9 @@ from tests.support.long_tests import LONG
 from tests.support.shards import parse_shard
 
 TIERS = ("quick", "merge", "slow", "long")
-QUICK_FOLDERS = tuple(
-    f"tests/{name}/" for name in ("protocol", "raft", "storage", "state", "replica", "server", "simulation")
+QUICK_FOLDERS = (
+    *(f"tests/modules/{name}/" for name in ("common/protocol", "core", "server/services")),
+    "tests/simulation/",
 )
 """Here a test without a marker is quick. Elsewhere it runs before a merge, so that the quick tier stays small."""
 _WEIGHTS = {

@@ -119,7 +119,7 @@ class Tasks(Futures):
 
     @property
     def users(self) -> NoReturn:
-        raise NotImplementedError("tests/client/access has its own tests of users")
+        raise NotImplementedError("tests/modules/client/access has its own tests of users")
 
     def backup(self, path: str | os.PathLike[str], progress: Progress = lambda done, size: None) -> BackupInfo:
         return self.begin(self.client.backup(path, progress)).result(_LONG)

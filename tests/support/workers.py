@@ -3,12 +3,12 @@
 import struct
 from dataclasses import replace
 
-from raftkv.protocol.operations import OPERATIONS, Code, Operation
-from raftkv.protocol.queue_keys import decode_job
-from raftkv.protocol.requests import RequestKind, request_operation
-from raftkv.raft.types import EntryKind
-from raftkv.state.snapshot_format import decode, encode
-from raftkv.state.term_settings import encode_version
+from raftkv.common.protocol.operations import OPERATIONS, Code, Operation
+from raftkv.common.protocol.queue_keys import decode_job
+from raftkv.common.protocol.requests import RequestKind, request_operation
+from raftkv.core.raft.types import EntryKind
+from raftkv.core.state.snapshot_format import decode, encode
+from raftkv.core.state.term_settings import encode_version
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.request_machine import SETTINGS, Machine
 

@@ -7,10 +7,10 @@ from collections import Counter
 
 import pytest
 
+from tests.harness.tla import cli, tlc
+from tests.harness.tla.controls import Control
+from tests.harness.tla.runs import Recording
 from tests.support.compiled import plain_only
-from tests.tla import cli, tlc
-from tests.tla.controls import Control
-from tests.tla.runs import Recording
 
 pytestmark = plain_only
 

@@ -8,15 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.raft import core
-from raftkv.raft.messages import RequestVote, RequestVoteReply
-from raftkv.raft.types import ORIGIN
+from raftkv.core.raft import core
+from raftkv.core.raft.messages import RequestVote, RequestVoteReply
+from raftkv.core.raft.types import ORIGIN
+from tests.harness.tla import recorder, runs
+from tests.harness.tla.cli import REQUIRED
+from tests.harness.tla.controls import CONTROLS
+from tests.harness.tla.recorder import RecordedRaft, Recorder, State
 from tests.support.compiled import plain_only
 from tests.support.long_tests import quick_test
-from tests.tla import runs
-from tests.tla.cli import REQUIRED
-from tests.tla.controls import CONTROLS
-from tests.tla.recorder import RecordedRaft, Recorder, State
 
 pytestmark = plain_only
 
@@ -67,7 +67,7 @@ def test_each_directed_run_begins_with_an_overtaken_snapshot(seed, monkeypatch):
 
 
 def test_the_runs_have_the_kinds_of_events_that_the_model_replays():
-    model = Path(__file__).with_name("Trace.tla").read_text()
+    model = Path(recorder.__file__).with_name("Trace.tla").read_text()
     step = model[model.index("\nStep ==") : model.index("\nTraceInit ==")]
     replayed = set(re.findall(r'"([a-z ]+)"', step))
     seen = {kind for seed in SEEDS for kind in kinds_in(recorded(seed))}

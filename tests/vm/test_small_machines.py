@@ -2,10 +2,10 @@
 
 import pytest
 
-from tests.hosts.cache import NoHosts
+from tests.harness.hosts.cache import NoHosts
+from tests.harness.vm.loads import LOADS
+from tests.harness.vm.machine import run_in_machine
 from tests.support.long_tests import long_test
-from tests.vm.loads import LOADS
-from tests.vm.machine import run_in_machine
 
 SECONDS = 1800
 
@@ -16,7 +16,7 @@ SECONDS = 1800
 def test_nodes_survive(load, tmp_path):
     memory_mib = 512 if load == "whole_machine" else 3072
     try:
-        status, console = run_in_machine(["-m", "tests.vm.loads", load], tmp_path, memory_mib, 1024, SECONDS)
+        status, console = run_in_machine(["-m", "tests.harness.vm.loads", load], tmp_path, memory_mib, 1024, SECONDS)
     except NoHosts as reason:
         pytest.skip(str(reason))
     print(console)

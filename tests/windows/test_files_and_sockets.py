@@ -7,14 +7,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftkv.peers.probe import seems_stopped
-from raftkv.raft.types import HardState
-from raftkv.rpc.sockets import system
-from raftkv.rpc.sockets.listening import CannotListen, bind
-from raftkv.rpc.sockets.portable import PolledSocket, wait_for
-from raftkv.rpc.sockets.system import shut_down
-from raftkv.storage import Storage
-from raftkv.storage.disk import OS_DISK, locked_directory
+from raftkv.common.rpc.sockets.listening import CannotListen, bind
+from raftkv.common.system import sockets as system
+from raftkv.common.system.portable import PolledSocket, wait_for
+from raftkv.common.system.sockets import shut_down
+from raftkv.core.raft.types import HardState
+from raftkv.core.storage import Storage
+from raftkv.core.storage.disk import OS_DISK, locked_directory
+from raftkv.server.peers.transport.probe import seems_stopped
 from tests.support.platforms import IS_WINDOWS
 from tests.support.storages import MEMBERS, append, entries
 
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.skipif(not IS_WINDOWS, reason="needs Windows")
 
 def test_vote_waits_until_another_program_has_closed_the_metadata(tmp_path, monkeypatch):
     with Storage(tmp_path, member_id=1, members=MEMBERS) as storage, open(tmp_path / "metadata", "rb") as scanner:
-        monkeypatch.setattr("raftkv.storage.windows.time", SimpleNamespace(sleep=lambda _: scanner.close()))
+        monkeypatch.setattr("raftkv.core.storage.windows.time", SimpleNamespace(sleep=lambda _: scanner.close()))
         storage.persist(HardState(7, 1), [], 0)
         assert scanner.closed
     with Storage(tmp_path, member_id=1, members=MEMBERS) as storage:

@@ -4,8 +4,8 @@ import json
 import re
 from urllib.request import ProxyHandler, Request, build_opener
 
-from raftkv.playground.server import SECRET_HEADER
-from tests.lab.samples import ONE_PAGE, WRONG
+from raftkv.tools.playground.server import SECRET_HEADER
+from tests.modules.lab.samples import ONE_PAGE, WRONG
 from tests.support.processes import free_addresses, wait_until
 from tests.windows.console import RAFTKV
 

@@ -8,8 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from raftkv import NotApplied, OutcomeUnknown
-from tests.linearizability.checker import check
-from tests.linearizability.history import Kind, Recorder
+from tests.harness.linearizability.checker import check
+from tests.harness.linearizability.history import Kind, Recorder
 from tests.support.processes import unexpected_in, wait_until
 
 KEYS = [b"a", b"b", b"c"]

@@ -14,17 +14,17 @@ from raftkv.client.access.relay import open_route
 from raftkv.client.arguments import check_type
 from raftkv.client.errors import NotApplied, WrongType, WrongValue
 from raftkv.client.failures import NO_COMMON_NAME, is_token_refused
-from raftkv.protocol.member_call import MemberCall, OpenedStream, OpenStream
-from raftkv.protocol.text_file import NotText, first_line
-from raftkv.rpc.errors import RpcError
-from raftkv.rpc.sockets.portable import has_green_threads
-from raftkv.rpc.stream import Ended, Stream
-from raftkv.rpc.transports import BUILTIN, TRANSPORTS, stream_type
+from raftkv.common.protocol.member_call import MemberCall, OpenedStream, OpenStream
+from raftkv.common.rpc.errors import RpcError
+from raftkv.common.rpc.stream import Ended, Stream
+from raftkv.common.rpc.transports import BUILTIN, TRANSPORTS, stream_type
+from raftkv.common.system.portable import has_green_threads
+from raftkv.common.system.text_file import NotText, first_line
 
 if TYPE_CHECKING:
     from raftkv.client.access.login import Login
     from raftkv.client.access.renewal import Renewal
-    from raftkv.rpc.tls.client import ClientTls, Connector
+    from raftkv.common.rpc.tls.client import ClientTls, Connector
 
 FilePath: TypeAlias = "str | os.PathLike[str]"
 
@@ -181,8 +181,8 @@ def _checked_path(name: str, path: FilePath | None) -> Path | None:
 
 
 def _make_tls(inherited: ClientTls | None, ca: Path | None, cert: Path | None, key: Path | None) -> ClientTls:
-    from raftkv.rpc.tls.client import ClientTls  # here, because most programs do not need it
-    from raftkv.rpc.tls.files import HalfCopied
+    from raftkv.common.rpc.tls.client import ClientTls  # here, because most programs do not need it
+    from raftkv.common.rpc.tls.files import HalfCopied
 
     waited_s = 0.0
     while True:

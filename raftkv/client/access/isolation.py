@@ -18,7 +18,7 @@ from types import SimpleNamespace
 from typing import Final
 
 from raftkv.client.errors import NOT_DONE, NotApplied
-from raftkv.rpc.clock import monotonic
+from raftkv.common.system.unpatched_clock import monotonic
 
 VARIABLE: Final = "_RAFTKV_ISOLATION"
 """Its value is the address of the session's cluster and the directory. A node refuses unknown variables that begin with

@@ -17,12 +17,13 @@ from typing import Any, Final
 
 from raftkv.client.failures import FailureKind, is_token_refused, kind_of
 from raftkv.client.runtime.interrupts import call_locked
-from raftkv.protocol import status_login
-from raftkv.protocol.member_call import MemberCall, OpenedStream
-from raftkv.rpc import StatusCode, timed_waits
-from raftkv.rpc.clock import monotonic
-from raftkv.rpc.errors import RpcError
-from raftkv.rpc.stream import Ended, Stream
+from raftkv.common.protocol import status_login
+from raftkv.common.protocol.member_call import MemberCall, OpenedStream
+from raftkv.common.rpc import StatusCode
+from raftkv.common.rpc.errors import RpcError
+from raftkv.common.rpc.stream import Ended, Stream
+from raftkv.common.system import timed_waits
+from raftkv.common.system.unpatched_clock import monotonic
 from raftkv.wire.etcd.rpc_pb2 import AuthenticateRequest, AuthenticateResponse
 
 _AUTHENTICATE: Final = "/etcdserverpb.Auth/Authenticate"

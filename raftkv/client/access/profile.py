@@ -15,9 +15,9 @@ from raftkv.client import arguments
 from raftkv.client.access.fixtures import FIXTURES
 from raftkv.client.access.layout import PROFILE_ADDRESSES, has_layout_of_secret, tls_files_of
 from raftkv.client.errors import WrongType, WrongValue
-from raftkv.protocol.addresses import AddressError, canonical, is_loopback, parse_members
-from raftkv.protocol.paths import parse_path
-from raftkv.protocol.text_file import SMALL_FILE_BYTES, NotText, decoded, read_limited
+from raftkv.common.protocol.addresses import AddressError, canonical, is_loopback, parse_members
+from raftkv.common.system.paths import parse_path
+from raftkv.common.system.text_file import SMALL_FILE_BYTES, NotText, decoded, read_limited
 
 VARIABLE: Final = "RAFTKV_PROFILE"
 _MAX_ADDRESS_LENGTH: Final = 500

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from raftkv.protocol.client_identity import own_header
-from raftkv.protocol.member_call import OpenedStream
-from raftkv.protocol.relay import HEADER
+from raftkv.common.protocol.client_identity import own_header
+from raftkv.common.protocol.member_call import OpenedStream
+from raftkv.common.protocol.relay import HEADER
 
 
 class RelayAddress(str):

@@ -15,13 +15,13 @@ from typing import Final
 
 from raftkv.client.access.layout import is_from_setup
 from raftkv.client.access.profile import addresses_in
-from raftkv.protocol.member_call import CONNECT_S
-from raftkv.rpc import StatusCode
-from raftkv.rpc.clock import monotonic
-from raftkv.rpc.errors import RpcError
-from raftkv.rpc.tls.client import ClientTls
-from raftkv.rpc.tls.der import issuer_of
-from raftkv.rpc.tls.expiry import first_expiry
+from raftkv.common.protocol.member_call import CONNECT_S
+from raftkv.common.rpc import StatusCode
+from raftkv.common.rpc.errors import RpcError
+from raftkv.common.rpc.tls.client import ClientTls
+from raftkv.common.rpc.tls.der import issuer_of
+from raftkv.common.rpc.tls.expiry import first_expiry
+from raftkv.common.system.unpatched_clock import monotonic
 
 _LOG: Final = logging.getLogger("raftkv.client.certificate")
 _DAY_S: Final = 86400

@@ -19,10 +19,11 @@ from raftkv.client.errors import NOT_DONE, NOT_READ, Error, NotApplied
 from raftkv.client.runtime.threads import why_own_thread
 from raftkv.client.runtime.waiting import NEVER, Mailbox
 from raftkv.client.runtime.worker import Worker
-from raftkv.protocol.member_call import CONNECT_S, MemberCall
-from raftkv.rpc import StatusCode, timed_waits
-from raftkv.rpc.clock import monotonic
-from raftkv.rpc.errors import RpcError
+from raftkv.common.protocol.member_call import CONNECT_S, MemberCall
+from raftkv.common.rpc import StatusCode
+from raftkv.common.rpc.errors import RpcError
+from raftkv.common.system import timed_waits
+from raftkv.common.system.unpatched_clock import monotonic
 from raftkv.wire.raft_pb2 import StatusReply
 
 _POLL_S: Final = 0.1

@@ -15,8 +15,8 @@ from typing import Final
 
 from raftkv.client.access.relay import RelayAddress
 from raftkv.client.runtime.worker import Worker
-from raftkv.rpc import StatusCode
-from raftkv.rpc.errors import RpcError
+from raftkv.common.rpc import StatusCode
+from raftkv.common.rpc.errors import RpcError
 
 _LOG: Final = logging.getLogger("raftkv.client.connection")
 

@@ -8,8 +8,8 @@ from typing import Final
 
 from raftkv.client.access.relay import RelayAddress
 from raftkv.client.failures import NO_FAILURE, NOT_ASKED, Cause
-from raftkv.protocol.member_call import CONNECT_S, MemberCall
-from raftkv.rpc.sockets.connecting import resolves_slowly
+from raftkv.common.protocol.member_call import CONNECT_S, MemberCall
+from raftkv.common.rpc.sockets.connecting import resolves_slowly
 from raftkv.wire.raft_pb2 import StatusReply
 
 _FIRST_SILENCE_S: Final = 2.5

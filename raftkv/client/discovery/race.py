@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.protocol.member_call import CONNECT_S
+from raftkv.common.protocol.member_call import CONNECT_S
 
 MAX_CANDIDATES: Final = 6
 """The most connections that are open at once. A further one replaces the oldest."""

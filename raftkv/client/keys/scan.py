@@ -15,8 +15,8 @@ from raftkv.client.failures import FailureKind, kind_of
 from raftkv.client.keys.entries import Entry
 from raftkv.client.keys.many_keys import read_step
 from raftkv.client.store import RemoteStore
-from raftkv.protocol.key_ranges import prefix_range
-from raftkv.rpc.clock import monotonic
+from raftkv.common.protocol.key_ranges import prefix_range
+from raftkv.common.system.unpatched_clock import monotonic
 from raftkv.wire.etcd.kv_pb2 import KeyValue
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest, RangeResponse
 

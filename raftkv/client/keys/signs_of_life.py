@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 
 from raftkv.client.arguments import checked_ttl
 from raftkv.client.errors import NotApplied
-from raftkv.protocol.errors import LEASE_EXISTS
-from raftkv.protocol.requests import SIGN_OF_LIFE
+from raftkv.common.protocol.errors import LEASE_EXISTS
+from raftkv.common.protocol.requests import SIGN_OF_LIFE
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 
 if TYPE_CHECKING:

@@ -17,7 +17,7 @@ from typing import Any, Final, Protocol
 from raftkv.client.arguments import NO_END, Seconds, as_bytes, prefix_to_delete, range_of_prefix
 from raftkv.client.errors import NOT_DONE, NotHeld, WrongType, WrongValue
 from raftkv.client.keys.entries import Entry, entry_of
-from raftkv.protocol.queue_keys import JOBS, ORDER, PRIORITY, TAKEN, Order
+from raftkv.common.protocol.queue_keys import JOBS, ORDER, PRIORITY, TAKEN, Order
 from raftkv.wire.etcd.rpc_pb2 import (
     Compare,
     DeleteRangeRequest,

@@ -22,7 +22,7 @@ from raftkv.client.keys.entries import Entry, entries_of
 from raftkv.client.keys.transactions import Absent, Delete, Put, Text, Unchanged, transaction_request
 from raftkv.client.runtime.tasks import Signal, sleep
 from raftkv.client.store import RemoteStore
-from raftkv.rpc.clock import monotonic
+from raftkv.common.system.unpatched_clock import monotonic
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 
 Change = Callable[[bytes | None], Text | None]

@@ -16,8 +16,8 @@ from raftkv.client.errors import NOT_DONE, NotApplied, WrongValue
 from raftkv.client.failures import FailureKind
 from raftkv.client.keys.entries import Entry, range_request
 from raftkv.client.keys.scan import exceeds_memory, read_in_pages
-from raftkv.protocol.key_ranges import prefix_range, quoted
-from raftkv.rpc.clock import monotonic
+from raftkv.common.protocol.key_ranges import prefix_range, quoted
+from raftkv.common.system.unpatched_clock import monotonic
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.etcd.kv_pb2 import KeyValue
 from raftkv.wire.raft_pb2 import LocksRequest

@@ -14,8 +14,8 @@ from raftkv.client.pipeline.driver import IDLE_TICK_S, LONG_TICK_S, TICK_S, Driv
 from raftkv.client.runtime.atomics import Flag
 from raftkv.client.runtime.tasks import EVENT_LOOP, RUNNER, asyncio_loop, wake_tasks
 from raftkv.client.runtime.waiting import NEVER, call_soon
-from raftkv.rpc.clock import monotonic
-from raftkv.rpc.stream import Stream
+from raftkv.common.rpc.stream import Stream
+from raftkv.common.system.unpatched_clock import monotonic
 
 
 class LoopDriver(Driver):

@@ -27,9 +27,9 @@ from raftkv.client.runtime.tasks import CALLERS_THREAD, RUNNER
 from raftkv.client.runtime.threads import why_own_thread
 from raftkv.client.runtime.waiting import NEVER, Mailbox, callers_wakeup
 from raftkv.client.runtime.worker import Worker
-from raftkv.rpc.clock import monotonic
-from raftkv.rpc.stream import Stream
-from raftkv.rpc.timed_waits import Wakeup
+from raftkv.common.rpc.stream import Stream
+from raftkv.common.system.timed_waits import Wakeup
+from raftkv.common.system.unpatched_clock import monotonic
 
 _FEW_CALLERS: Final = 3
 _SERVED_AT: Final[dict[tuple[str, int], float]] = {}

@@ -8,8 +8,8 @@ from typing import Any, Final
 from raftkv.client.discovery.known_member import KnownMember, Route
 from raftkv.client.pipeline.session import ClientSession
 from raftkv.client.runtime.waiting import NEVER
-from raftkv.protocol.member_call import OpenedStream
-from raftkv.protocol.relay import PING
+from raftkv.common.protocol.member_call import OpenedStream
+from raftkv.common.protocol.relay import PING
 from raftkv.wire.raft_pb2 import ClientRequest
 
 GREETING: Final = ClientRequest(id=1 << 30, call=PING)

@@ -26,9 +26,9 @@ from weakref import WeakSet
 from raftkv.client.errors import Error
 from raftkv.client.pipeline.calls import CANCELLED, PENDING, WRITE, PendingCall
 from raftkv.client.runtime.worker import Worker
-from raftkv.rpc import timed_waits
-from raftkv.rpc.clock import monotonic
-from raftkv.rpc.sockets.portable import has_green_threads
+from raftkv.common.system import timed_waits
+from raftkv.common.system.portable import has_green_threads
+from raftkv.common.system.unpatched_clock import monotonic
 
 _LOG: Final = logging.getLogger("concurrent.futures")
 _WRITES_LOG: Final = logging.getLogger("raftkv.client")

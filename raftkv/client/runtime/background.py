@@ -16,7 +16,7 @@ from raftkv.client.errors import NOT_DONE, NotApplied
 from raftkv.client.runtime.tasks import RUNNER, Signal, Task
 from raftkv.client.runtime.waiting import NEVER, Mailbox
 from raftkv.client.runtime.worker import Worker
-from raftkv.rpc.clock import monotonic
+from raftkv.common.system.unpatched_clock import monotonic
 
 _END_S: Final = 1.0
 """How long the coroutines may take to end when the client is closed."""

@@ -7,8 +7,8 @@ import time
 from typing import Final
 
 from raftkv.client.inheritance import forks
-from raftkv.protocol import clock
-from raftkv.rpc.clock import monotonic
+from raftkv.common.system import clock
+from raftkv.common.system.unpatched_clock import monotonic
 
 _read: Final = clock.now if hasattr(time, "clock_gettime") else monotonic
 """The underlying clock. On Windows, a program's tests could freeze `clock.now`, so `monotonic` is used instead. On that

@@ -25,7 +25,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Literal, TypeVar
 
-from raftkv.rpc.sockets.portable import release_if_held
+from raftkv.common.system.portable import release_if_held
 
 T = TypeVar("T")
 

@@ -18,8 +18,8 @@ from typing import Any, Final, Protocol, TypeVar, cast
 
 from raftkv.client.errors import Error, NotApplied
 from raftkv.client.runtime.waiting import NEVER, Mailbox, call_soon
-from raftkv.rpc.clock import monotonic
-from raftkv.rpc.sockets.portable import has_greenlets
+from raftkv.common.system.portable import has_greenlets
+from raftkv.common.system.unpatched_clock import monotonic
 
 T = TypeVar("T")
 

@@ -8,7 +8,7 @@ from concurrent.futures import Future
 from typing import Any, TypeVar
 
 from raftkv.client.errors import NOT_DONE, NotApplied
-from raftkv.rpc.sockets.portable import start_thread
+from raftkv.common.system.portable import start_thread
 
 T = TypeVar("T")
 

@@ -1,4 +1,4 @@
-"""How a thread waits for another one: for a `Wakeup` (rpc/timed_waits.py) or a `Mailbox` of its own.
+"""How a thread waits for another one: for a `Wakeup` (system/timed_waits.py) or a `Mailbox` of its own.
 
 Nothing here guards state with a lock (interrupts.py), and only the waiter ever blocks. Under gevent and eventlet, a
 wait lets the other greenlets run.
@@ -15,9 +15,9 @@ from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
-from raftkv.rpc.clock import monotonic
-from raftkv.rpc.sockets.portable import green_library, thread_has_hub
-from raftkv.rpc.timed_waits import LockWakeup, Wakeup, wakeup
+from raftkv.common.system.portable import green_library, thread_has_hub
+from raftkv.common.system.timed_waits import LockWakeup, Wakeup, wakeup
+from raftkv.common.system.unpatched_clock import monotonic
 
 if TYPE_CHECKING:
     import asyncio  # only for types: a node that only looks for its cluster does not need asyncio

@@ -19,8 +19,8 @@ from typing import Final, TypeVar
 from raftkv.client.inheritance import forks
 from raftkv.client.runtime.atomics import Flag, Role
 from raftkv.client.runtime.waiting import NEVER, Mailbox
-from raftkv.rpc import timed_waits
-from raftkv.rpc.clock import monotonic
+from raftkv.common.system import timed_waits
+from raftkv.common.system.unpatched_clock import monotonic
 
 T = TypeVar("T")
 

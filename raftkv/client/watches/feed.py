@@ -21,7 +21,7 @@ from raftkv.client.runtime.tasks import Signal, spawn
 from raftkv.client.runtime.waiting import NEVER
 from raftkv.client.store import RemoteStore
 from raftkv.client.watches.hub import RemoteWatcher, RemoteWatchHub, Replaced, hub_of
-from raftkv.rpc.clock import monotonic
+from raftkv.common.system.unpatched_clock import monotonic
 from raftkv.wire.etcd import kv_pb2 as kv
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 

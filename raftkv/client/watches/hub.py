@@ -32,8 +32,8 @@ from raftkv.client.runtime.tasks import Signal, Task, current_scheduler, sleep, 
 from raftkv.client.store import RemoteStore
 from raftkv.client.watches.restored import store_for_restored
 from raftkv.client.watches.stream import MemberStream, StreamEnded, race_streams
-from raftkv.protocol.key_ranges import describe_keys, quoted
-from raftkv.protocol.operations import DENIED
+from raftkv.common.protocol.key_ranges import describe_keys, quoted
+from raftkv.common.protocol.operations import DENIED
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.etcd.kv_pb2 import Event
 

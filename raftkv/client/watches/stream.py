@@ -12,10 +12,10 @@ from typing import Final
 from raftkv.client.discovery.debug_log import loggable
 from raftkv.client.discovery.race import MAX_CANDIDATES, ConnectionRace
 from raftkv.client.runtime.tasks import Signal, current_scheduler
-from raftkv.protocol.member_call import CONNECT_S, OpenStream
-from raftkv.rpc import timed_waits
-from raftkv.rpc.clock import monotonic
-from raftkv.rpc.errors import RpcError
+from raftkv.common.protocol.member_call import CONNECT_S, OpenStream
+from raftkv.common.rpc.errors import RpcError
+from raftkv.common.system import timed_waits
+from raftkv.common.system.unpatched_clock import monotonic
 from raftkv.wire.etcd.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 
 _MAX_WAITING_BYTES: Final = 4 << 20

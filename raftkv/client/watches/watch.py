@@ -12,7 +12,7 @@ from raftkv.client.errors import NotApplied
 from raftkv.client.portal import Blocking, Portal
 from raftkv.client.runtime.tasks import Scheduler, current_scheduler
 from raftkv.client.watches.feed import Event, Feed
-from raftkv.rpc.clock import monotonic
+from raftkv.common.system.unpatched_clock import monotonic
 
 
 class AsyncWatch:

@@ -10,11 +10,11 @@ from typing import Any, Final, NoReturn
 
 import grpc
 
+from raftkv.core.storage.interface import StorageError
 from raftkv.lab.interface import AppendEntries, Entry, RequestVote, Server
 from raftkv.lab.notation import show_reply, show_request
 from raftkv.lab.part2.interface import Command, Reply, Request
 from raftkv.lab.program import Program, explain
-from raftkv.storage.interface import StorageError
 
 log: Final = logging.getLogger("raftkv.lab")
 _FAILURES: Final = {

@@ -12,22 +12,22 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NoReturn
 
-from raftkv.cli.arguments import LIKE_AN_ADDRESS, Parser, WrongUsage, check_is_member, member_id, path
-from raftkv.cli.program import Failed, print_result
-from raftkv.cli.startup import handle_stop_signals
-from raftkv.config import NodeConfig, load_config
+from raftkv.common.protocol.addresses import canonical, check_address, check_reachable, parse_members
+from raftkv.common.rpc.sockets.listening import CannotListen, bind
+from raftkv.common.system import clock
+from raftkv.core.storage.data_directory import enclosing_data_directory, make_directories, without_system_files
+from raftkv.core.storage.disk import OS_DISK, disk_errors, replace_file
+from raftkv.core.storage.interface import StorageError
 from raftkv.lab.files import read_text
 from raftkv.lab.part2.interface import Host
 from raftkv.lab.program import Program, SolutionError, check_log
 from raftkv.lab.runner.console import Console
 from raftkv.lab.runner.node import RaftNode, Storage
 from raftkv.lab.runner.part2_node import LOG_LIMIT, Part2Node, Part2Storage
-from raftkv.protocol import clock
-from raftkv.protocol.addresses import canonical, check_address, check_reachable, parse_members
-from raftkv.rpc.sockets.listening import CannotListen, bind
-from raftkv.storage.data_directory import enclosing_data_directory, make_directories, without_system_files
-from raftkv.storage.disk import OS_DISK, disk_errors, replace_file
-from raftkv.storage.interface import StorageError
+from raftkv.server.config import NodeConfig, load_config
+from raftkv.tools.console.arguments import LIKE_AN_ADDRESS, Parser, WrongUsage, check_is_member, member_id, path
+from raftkv.tools.console.program import Failed, print_result
+from raftkv.tools.console.startup import handle_stop_signals
 
 _ELECTION_TIMEOUT_S: Final = 1.5
 """Longer than a real node's timeout, since the judge lets a solution take ten heartbeat intervals to reach a

@@ -7,10 +7,10 @@ from typing import Any
 
 import grpc
 
+from raftkv.common.protocol.lab import LAB_PROTOCOL, LAB_VERSION
 from raftkv.lab.interface import AppendEntries, AppendReply, Entry, Reply, Request, RequestVote, Server, VoteReply
 from raftkv.lab.part2 import interface as part2
-from raftkv.peers.membership import digest_of
-from raftkv.protocol.lab import LAB_PROTOCOL, LAB_VERSION
+from raftkv.server.peers.membership import digest_of
 from raftkv.wire import raft_pb2 as wire
 
 WireRequest = wire.RequestVoteRequest | wire.AppendEntriesRequest

@@ -23,13 +23,13 @@ from typing import Any
 
 import grpc
 
+from raftkv.common.protocol.lab import LAB_STATUS
+from raftkv.common.system import timed_waits
+from raftkv.core.storage.disk import OS_DISK, replace_file
 from raftkv.lab.interface import LEADER, AppendEntries, Entry, Request, Saved
 from raftkv.lab.program import Program
 from raftkv.lab.runner import messages
 from raftkv.lab.runner.console import Console
-from raftkv.protocol.lab import LAB_STATUS
-from raftkv.rpc import timed_waits
-from raftkv.storage.disk import OS_DISK, replace_file
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.raft_pb2_grpc import RaftNodeStub
 

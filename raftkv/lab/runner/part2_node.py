@@ -10,13 +10,13 @@ from typing import Any, Final
 
 import grpc
 
+from raftkv.core.storage.disk import OS_DISK, replace_file
 from raftkv.lab.interface import LEADER, AppendEntries, Entry, Saved
 from raftkv.lab.part2.interface import Command, Host, InstallSnapshot, Request, Server, Snapshot, copy_of, due_calls
 from raftkv.lab.program import Program
 from raftkv.lab.runner import messages, part2_messages
 from raftkv.lab.runner.console import Console, log
 from raftkv.lab.runner.node import CHANNEL_OPTIONS, MAX_ENTRIES_PER_RPC, RPC_TIMEOUT_S, RaftNode, Storage
-from raftkv.storage.disk import OS_DISK, replace_file
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.raft_pb2_grpc import RaftNodeStub
 

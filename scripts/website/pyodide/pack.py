@@ -18,8 +18,8 @@ def files() -> dict[str, bytes]:
     sys.dont_write_bytecode = True
     sys.path += ["/repository"]
     at_start = {name.partition(".")[0] for name in sys.modules}
-    import_module("raftkv.playground.browser").BrowserSession().view("{}")
-    copied = import_module("raftkv.playground.edited_code").COPIED
+    import_module("raftkv.tools.playground.browser").BrowserSession().view("{}")
+    copied = import_module("raftkv.tools.playground.edited_code").COPIED
     found = {}
     for name, module in sorted(sys.modules.items()):
         file = getattr(module, "__file__", None) or ""

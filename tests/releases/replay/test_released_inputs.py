@@ -12,11 +12,11 @@ from contextlib import closing
 
 import pytest
 
-from raftkv.raft.types import Entry, EntryKind
-from tests.releases.replay import export
-from tests.releases.replay.comparison import Comparison
-from tests.releases.replay.plugin import fail_for
-from tests.releases.replay.recording import Log
+from raftkv.core.raft.types import Entry, EntryKind
+from tests.harness.replay import export
+from tests.harness.replay.comparison import Comparison
+from tests.harness.replay.plugin import fail_for
+from tests.harness.replay.recording import Log
 from tests.support.long_tests import slow_test
 from tests.support.processes import run
 from tests.support.releases import LAST_RELEASE, program_of
@@ -30,7 +30,9 @@ def export_logs(release, keywords, file):
     shutil.copy(export.__file__, release / "export_logs.py")
     command = [sys.executable, "-m", "pytest", "-q", "--no-replay", "--assert=plain", "-p", "export_logs"]
     environment = {**os.environ, "PYTHONPATH": str(release), "RAFTKV_LONG_TESTS": "0", "PYTEST_ADDOPTS": ""}
-    done = run([*command, f"--export-logs={file}", "-k", keywords, "tests/state"], release, 800, env=environment)
+    done = run(
+        [*command, f"--export-logs={file}", "-k", keywords, "tests/modules/core/state"], release, 800, env=environment
+    )
     # A released test may fail with a later Python or library, and nobody can fix it. Its entries still count.
     assert done.status in (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED), done.stdout + done.stderr
     return done.stdout

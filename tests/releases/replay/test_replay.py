@@ -5,10 +5,10 @@ import sys
 
 import pytest
 
-from raftkv.protocol.operations import Code, Operation, encode_operations
-from raftkv.protocol.versions import QUEUES_VERSION, STATE_VERSION
-from raftkv.raft.types import Entry, EntryKind
-from tests.releases.replay.comparison import in_mixed_cluster
+from raftkv.common.protocol.operations import Code, Operation, encode_operations
+from raftkv.common.protocol.versions import QUEUES_VERSION, STATE_VERSION
+from raftkv.core.raft.types import Entry, EntryKind
+from tests.harness.replay.comparison import in_mixed_cluster
 from tests.support.copies import ROOT, copy_project
 from tests.support.long_tests import slow_test
 from tests.support.processes import run
@@ -17,7 +17,7 @@ from tests.support.workers import operation
 
 STATE_TEST = """
 import pytest
-from raftkv.protocol.versions import STATE_VERSION
+from raftkv.common.protocol.versions import STATE_VERSION
 from tests.support.workers import Workplace
 
 def test_paused_queue_hands_out_no_job():
@@ -83,11 +83,15 @@ def run_tests(project, tests):
 
 def contribute_pauses(project, version):
     """Let a key pause a queue from this version of the state machine on, and run the tests of that."""
-    edit(project / "raftkv/protocol/versions.py", "STATE_VERSION: Final = max(", f"STATE_VERSION = max({version}, ")
+    edit(
+        project / "raftkv/common/protocol/versions.py",
+        "STATE_VERSION: Final = max(",
+        f"STATE_VERSION = max({version}, ",
+    )
     choose = "def _choose(store: Store, names: list[bytes], turn: int) -> _Next | None:\n"
     pause = f"    names = [n for n in names if store.cluster_version < {version} or not store.find(n + b'/.paused')]\n"
-    edit(project / "raftkv/state/coordination/queues.py", choose, choose + pause)
-    tests = {"tests/new/test_pause.py": STATE_TEST, "tests/client/keys/test_pause.py": CLIENT_TEST}
+    edit(project / "raftkv/core/state/coordination/queues.py", choose, choose + pause)
+    tests = {"tests/new/test_pause.py": STATE_TEST, "tests/modules/client/keys/test_pause.py": CLIENT_TEST}
     return run_tests(project, tests)
 
 
@@ -95,7 +99,7 @@ def test_changed_effect_is_reported_with_its_test_and_its_entry(project):
     done = contribute_pauses(project, QUEUES_VERSION)
     assert "5 passed, 4 errors" in done.stdout, done.stdout
     assert "would diverge in tests/new/test_pause.py::test_paused_queue_hands_out_no_job" in done.stdout
-    assert "would diverge in the cluster that ended with tests/client/keys/test_pause.py" in done.stdout
+    assert "would diverge in the cluster that ended with tests/modules/client/keys/test_pause.py" in done.stdout
     assert done.stdout.count(": TAKE") == 4
 
 
@@ -107,10 +111,10 @@ def test_effect_may_change_behind_a_new_version(project):
 
 @slow_test
 def test_more_tolerant_parsing_of_a_stored_value_is_reported(project):
-    edit(project / "raftkv/state/effects.py", '"0|-?[1-9][0-9]{0,18}"', r'"(?:0|-?[1-9][0-9]{0,18})\n?"')
-    done = run_tests(project, {"tests/client/keys/test_number.py": NUMBER_TEST})
+    edit(project / "raftkv/core/state/effects.py", '"0|-?[1-9][0-9]{0,18}"', r'"(?:0|-?[1-9][0-9]{0,18})\n?"')
+    done = run_tests(project, {"tests/modules/client/keys/test_number.py": NUMBER_TEST})
     assert "1 passed, 1 error" in done.stdout, done.stdout
-    assert "would diverge in the cluster that ended with tests/client/keys/test_number.py" in done.stdout
+    assert "would diverge in the cluster that ended with tests/modules/client/keys/test_number.py" in done.stdout
 
 
 def test_only_operations_of_a_later_version_are_left_out():

@@ -1,1 +1,1 @@
-"""Programs that use the client library in the simulator, and the checks of their locks, jobs and times to live."""
+"""Tests of the simulator's programs and of their checks."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from tests.simulation.programs.loop import SimulatedLoop
+from tests.harness.simulation.programs.loop import SimulatedLoop
 
 
 class Time:

@@ -6,9 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.simulation.etcd.committed import CommittedChanges
-from tests.simulation.programs.rules import ELECTIONS, FENCED, LOCKS, Rules
-from tests.simulation.world import Violation, World
+from tests.harness.simulation.etcd.committed import CommittedChanges
+from tests.harness.simulation.programs.rules import ELECTIONS, FENCED, LOCKS, Rules
+from tests.harness.simulation.world import Violation, World
 from tests.support.machines import Record
 
 NAME = LOCKS[0]

@@ -18,7 +18,7 @@ from raftkv.client.coordination.holds.tickets import Ticket
 from raftkv.client.errors import NotApplied, NotHeld
 from raftkv.client.store import RemoteStore
 from raftkv.client.watches.change import next_change
-from raftkv.protocol.lock_keys import bounds, key_of
+from raftkv.common.protocol.lock_keys import bounds, key_of
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.etcd.kv_pb2 import KeyValue
 

@@ -23,7 +23,7 @@ from raftkv.client.portal import Blocking
 from raftkv.client.runtime.atomics import LazyAttribute
 from raftkv.client.runtime.interrupts import call_locked
 from raftkv.client.runtime.tasks import asyncio_loop
-from raftkv.rpc.sockets.portable import current_caller
+from raftkv.common.system.portable import current_caller
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 

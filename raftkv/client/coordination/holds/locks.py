@@ -1,7 +1,8 @@
 """Locks for programs on different machines.
 
 Each client that wants a lock has a key (protocol/lock_keys.py), which is deleted when its lease ends. One operation
-writes it, and says whether the client holds the lock. If not, the client waits at the leader (server/waits.py).
+writes it, and says whether the client holds the lock. If not, the client waits at the leader
+(services/coordination/waits.py).
 
 `client.lock` uses the same keys as etcd's Go package `concurrency` and `etcdctl lock`, so they exclude each other. Read
 locks, write locks and the permits of semaphores are *shared* locks: they have the same classes, but other keys.
@@ -17,9 +18,9 @@ from raftkv.client.coordination.holds.holding import AsyncHolding, Holding
 from raftkv.client.coordination.holds.leases import LeaseRenewer, OnLost
 from raftkv.client.coordination.holds.tickets import Ticket, WaitQueue
 from raftkv.client.errors import NotHeld
-from raftkv.protocol import signatures as ops
-from raftkv.protocol.lock_keys import HOLDERS, key_of
-from raftkv.protocol.operations import TRY_NOW
+from raftkv.common.protocol import signatures as ops
+from raftkv.common.protocol.lock_keys import HOLDERS, key_of
+from raftkv.common.protocol.operations import TRY_NOW
 from raftkv.wire.raft_pb2 import WaitRequest
 
 

@@ -20,7 +20,7 @@ from raftkv.client.errors import NotHeld
 from raftkv.client.inheritance import renewal_lock
 from raftkv.client.keys.entries import checked_number
 from raftkv.client.runtime.interrupts import call_locked
-from raftkv.protocol.lock_keys import PERMIT, Claim
+from raftkv.common.protocol.lock_keys import PERMIT, Claim
 
 
 def shared_lock(

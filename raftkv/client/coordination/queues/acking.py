@@ -23,7 +23,7 @@ from raftkv.client.keys.transactions import (
     with_holds,
 )
 from raftkv.client.store import RemoteStore
-from raftkv.protocol.queue_keys import JOBS
+from raftkv.common.protocol.queue_keys import JOBS
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 

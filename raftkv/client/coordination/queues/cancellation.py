@@ -15,9 +15,9 @@ from raftkv.client.coordination.queues.failure_records import delete_records
 from raftkv.client.errors import NotApplied
 from raftkv.client.keys.scan import KeyScan
 from raftkv.client.keys.transactions import Exists
-from raftkv.protocol.operations import Code
-from raftkv.protocol.queue_keys import FAILED, JOBS, PRIORITY, TAKEN, is_delayed, is_failed_job
-from raftkv.rpc.clock import monotonic
+from raftkv.common.protocol.operations import Code
+from raftkv.common.protocol.queue_keys import FAILED, JOBS, PRIORITY, TAKEN, is_delayed, is_failed_job
+from raftkv.common.system.unpatched_clock import monotonic
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.etcd.kv_pb2 import KeyValue
 

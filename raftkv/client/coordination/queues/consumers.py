@@ -13,7 +13,7 @@ from raftkv.client.coordination.queues.missing_await import CheckedJob
 from raftkv.client.coordination.queues.work_loop import WorkLoop
 from raftkv.client.errors import WrongType, WrongValue
 from raftkv.client.portal import Blocking
-from raftkv.protocol.queue_keys import MAX_GROUP
+from raftkv.common.protocol.queue_keys import MAX_GROUP
 
 V = TypeVar("V")
 A = TypeVar("A", bound="AsyncConsumer[Any]")

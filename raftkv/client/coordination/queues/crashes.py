@@ -16,10 +16,10 @@ from typing import Any, Final
 from raftkv.client.coordination.queues.jobs import AsyncJob
 from raftkv.client.errors import Error
 from raftkv.client.keys.transactions import Put, transaction_request
-from raftkv.protocol import signatures as ops
-from raftkv.protocol.operations import Code, encode_arguments
-from raftkv.protocol.queue_keys import CRASH_MARKERS
-from raftkv.rpc.clock import monotonic
+from raftkv.common.protocol import signatures as ops
+from raftkv.common.protocol.operations import Code, encode_arguments
+from raftkv.common.protocol.queue_keys import CRASH_MARKERS
+from raftkv.common.system.unpatched_clock import monotonic
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _TTL_S: Final = 7 * 24 * 3600

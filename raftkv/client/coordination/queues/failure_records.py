@@ -19,12 +19,12 @@ from typing import Final
 from raftkv.client.errors import Error
 from raftkv.client.keys.transactions import Absent, Delete
 from raftkv.client.store import RemoteStore, this_process
-from raftkv.protocol import signatures as ops
-from raftkv.protocol.json_fields import bounded
-from raftkv.protocol.key_ranges import prefix_range
-from raftkv.protocol.operations import encode_arguments
-from raftkv.protocol.queue_keys import FAILED, FAILURE_RECORDS, TakenJob, is_failed_job
-from raftkv.rpc.clock import monotonic
+from raftkv.common.protocol import signatures as ops
+from raftkv.common.protocol.json_fields import bounded
+from raftkv.common.protocol.key_ranges import prefix_range
+from raftkv.common.protocol.operations import encode_arguments
+from raftkv.common.protocol.queue_keys import FAILED, FAILURE_RECORDS, TakenJob, is_failed_job
+from raftkv.common.system.unpatched_clock import monotonic
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.etcd.kv_pb2 import KeyValue
 

@@ -8,7 +8,7 @@ from typing import Final, Literal
 
 from raftkv.client.coordination.queues.failure_records import JobFailure, read_record
 from raftkv.client.store import RemoteStore
-from raftkv.protocol.client_identity import show_process
+from raftkv.common.protocol.client_identity import show_process
 from raftkv.wire.raft_pb2 import JobsRequest, JobsResponse
 
 State = Literal["waiting", "delayed", "running", "failed"]

@@ -25,11 +25,11 @@ from raftkv.client.keys.entries import entry_of
 from raftkv.client.keys.transactions import Absent, Delete, Operation, Put, PutJob, Unchanged, transaction_request
 from raftkv.client.keys.views import AsyncView, View
 from raftkv.client.store import StoreCall
-from raftkv.protocol import signatures as ops
-from raftkv.protocol.lock_keys import bounds
-from raftkv.protocol.operations import FOR_PINGS, encode_arguments
-from raftkv.protocol.queue_keys import FAILED, JOBS, MAX_ORDERING_KEY_BYTES, MAX_PRIORITY, Order, is_failed_job
-from raftkv.rpc.clock import monotonic
+from raftkv.common.protocol import signatures as ops
+from raftkv.common.protocol.lock_keys import bounds
+from raftkv.common.protocol.operations import FOR_PINGS, encode_arguments
+from raftkv.common.protocol.queue_keys import FAILED, JOBS, MAX_ORDERING_KEY_BYTES, MAX_PRIORITY, Order, is_failed_job
+from raftkv.common.system.unpatched_clock import monotonic
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.raft_pb2 import QueuesResponse
 

@@ -7,8 +7,8 @@ from typing import Final, NamedTuple
 
 from raftkv.client.coordination.queues.cancellation import GROUP, try_group
 from raftkv.client.store import RemoteStore
-from raftkv.protocol.operations import FOR_PINGS
-from raftkv.protocol.queue_keys import FAILED, JOBS
+from raftkv.common.protocol.operations import FOR_PINGS
+from raftkv.common.protocol.queue_keys import FAILED, JOBS
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _GROUP_BYTES: Final = 64 << 10

@@ -20,10 +20,10 @@ from raftkv.client.keys.transactions import Put, transaction_request
 from raftkv.client.runtime.clock import now
 from raftkv.client.runtime.tasks import Signal, Task
 from raftkv.client.store import RemoteStore, this_process
-from raftkv.protocol.json_fields import bounded
-from raftkv.protocol.key_ranges import quoted
-from raftkv.protocol.lock_keys import SCHEDULE_MARK, SCHEDULE_RECORD
-from raftkv.protocol.schedule_records import (
+from raftkv.common.protocol.json_fields import bounded
+from raftkv.common.protocol.key_ranges import quoted
+from raftkv.common.protocol.lock_keys import SCHEDULE_MARK, SCHEDULE_RECORD
+from raftkv.common.protocol.schedule_records import (
     EVERY,
     FAILED,
     HOLD_BACK_S,
@@ -37,7 +37,7 @@ from raftkv.protocol.schedule_records import (
     decode_record,
     has_later_run,
 )
-from raftkv.rpc.clock import monotonic
+from raftkv.common.system.unpatched_clock import monotonic
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.etcd.kv_pb2 import KeyValue
 

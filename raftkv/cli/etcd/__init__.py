@@ -1,1 +1,0 @@
-"""The program `raftkv-etcd`: translates the flags of etcd into the arguments and settings of a node."""

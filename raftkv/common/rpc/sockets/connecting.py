@@ -1,0 +1,324 @@
+"""Connects to `host:port`, where the host may be a name with several addresses.
+
+Each connection resolves the name again, because a container that restarts may have another address. Another thread does
+this, since the system's resolver may take longer than the caller can wait. If it does not respond in time, the
+addresses of its last response are tried. A late response counts too: while the first name server is down, each one
+takes five seconds. Clients reconnect several times a second in an outage, so after a few lookups in a row, each
+response is used for two seconds.
+
+The addresses are tried in turn (RFC 8305): the next attempt begins as soon as one has failed, or is silent for a
+moment. The first connection that is established wins.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import re
+import socket
+import threading
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import Future
+from contextlib import contextmanager, suppress
+from ipaddress import ip_address
+from typing import Any, Final
+from weakref import WeakSet
+
+from raftkv.common.system import timed_waits
+from raftkv.common.system.portable import for_this_thread, start_thread, wait_for
+from raftkv.common.system.sockets import prepare_to_connect, socket_error
+from raftkv.common.system.unpatched_clock import monotonic
+
+_HEAD_START_S: Final = 0.25
+"""If an address is silent for this long, the next one is tried in parallel."""
+_MOST_LOOKUPS: Final = 4
+"""The most threads that wait for the address of one name."""
+_SLOW_LOOKUP_S: Final = 1.0
+"""A caller that knows earlier addresses of a name waits at most this long for new ones."""
+_WHILE_SLOW_S: Final = 0.05
+"""Replaces _SLOW_LOOKUP_S after a slow lookup. A client opens several connections in a row, and their waits add up."""
+_LOOKUP_INTERVAL_S: Final = 2.0
+_LOOKUP_BURST: Final = 5
+"""A name is looked up once in this interval on average, but this many times in a row after a pause."""
+BLOCKED: Final = "this process blocks the connection"
+
+SocketAddress = tuple[int, int, int, str, tuple[Any, ...]]
+"""An address, as `socket.getaddrinfo` returns it."""
+
+
+class Blocked(OSError):
+    """A guard in this process, such as pytest-socket, has refused the connection. The text begins with `BLOCKED`."""
+
+
+def is_guarded() -> bool:
+    """Whether the program has replaced the class `socket.socket` or its method `connect`, as such guards do."""
+    return socket.socket.__module__ != "socket" or socket.socket.connect is not socket.SocketType.connect
+
+
+@contextmanager
+def _reporting_guards() -> Iterator[None]:
+    """Turn the exception of a guard such as pytest-socket into `Blocked`. Otherwise the exception would end one of the
+    client's threads, and the caller would never see it."""
+    try:
+        yield
+    except (OSError, ValueError, MemoryError):
+        raise
+    except Exception as error:
+        raise Blocked(errno.EPERM, f"{BLOCKED}: {type(error).__name__}: {error}") from error
+
+
+def connect(place: tuple[str, int], seconds: float) -> socket.socket:
+    """Return a non-blocking connection to the host and port. `seconds` is the limit for all attempts together. Raises
+    OSError or UnicodeError."""
+    deadline = monotonic() + seconds
+    connected = _race(_with_sources(resolve(place, seconds)), deadline)
+    try:
+        _names.latest[place] = connected.getpeername()[0], True
+    except OSError:  # the server has closed the connection already
+        connected.close()
+        raise
+    return connected
+
+
+def resolve(place: tuple[str, int], seconds: float) -> list[SocketAddress]:
+    """Return the addresses of the host and port, or the last known ones if the name server does not respond. Raises
+    OSError or UnicodeError."""
+    return _names.resolve(*place, seconds)
+
+
+def avoid(address: str, peer: str = "") -> None:
+    """Call this if the last connection to `host:port` led to a wrong server, such as a node of another cluster. If the
+    name has several addresses, the next connection begins with the address after the wrong one. If `peer`, the wrong
+    server's IP address, is given, nothing changes unless the latest connection went to `peer`."""
+    host, _, port = address.rpartition(":")
+    latest, _ = _names.latest.get((host, int(port)), ("", False))
+    if latest and peer in ("", latest):
+        _names.latest[host, int(port)] = latest, False
+
+
+def connect_from(hosts: Iterable[str], applies_to: Callable[[str], bool] = lambda _: True) -> None:
+    """Let this process's connections to other machines come from one of these IP addresses, if this machine has it.
+    Otherwise a machine with several addresses chooses by its routes. Names and loopback addresses are ignored.
+    `applies_to` says whether this holds for connections to an IP address, and must not wait."""
+    global _sources
+    sources: dict[int, str] = {}
+    for host in map(system_host, hosts):
+        with suppress(ValueError):
+            if not (address := ip_address(host)).is_loopback and not address.is_unspecified:
+                sources.setdefault(socket.AF_INET6 if address.version == 6 else socket.AF_INET, host)
+    _sources = sources, applies_to
+
+
+def _with_sources(places: list[SocketAddress]) -> list[tuple[SocketAddress, str]]:
+    """Pair each address with the IP address to connect from, which is empty if the system chooses. The system's choice
+    is tried too, since a machine may have an address from which it can't send, such as a load balancer's."""
+    sources, applies_to = _sources
+    bound = [
+        (place, source)
+        for place in places
+        if (source := sources.get(place[0])) and applies_to(place[4][0]) and _must_bind(place, source)
+    ]
+    return [*bound, *((place, "") for place in places)]
+
+
+def _must_bind(place: SocketAddress, source: str) -> bool:
+    """Whether this machine has the address `source`, but would choose another one to reach `place`. Sends nothing."""
+    family, _, _, _, address = place
+    with suppress(OSError), _reporting_guards():
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.bind((source, 0))
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.connect(address)
+            chosen = ip_address(probe.getsockname()[0])
+        return not chosen.is_loopback and chosen != ip_address(source)
+    return False
+
+
+def resolves_slowly(address: str) -> bool:
+    """Whether the latest lookup for `host:port` was slow, so that a connection may have failed only for that reason."""
+    host, _, port = address.rpartition(":")
+    name = _names.by_place.get((host, int(port)))
+    return name is not None and name.is_slow
+
+
+def system_host(host: str) -> str:
+    """The host as the system's resolver takes it. In a URL, an IPv6 zone begins with %25 (RFC 6874)."""
+    return re.sub(r"%25(?=\D)", "%", host.strip("[]"))
+
+
+def _race(places: list[tuple[SocketAddress, str]], deadline: float) -> socket.socket:
+    failure: OSError = TimeoutError()
+    head_start = min(_HEAD_START_S, (deadline - monotonic()) / len(places))
+    attempts: dict[int, socket.socket] = {}
+    next_at = 0.0
+    try:
+        while (now := monotonic()) < deadline and (places or attempts):
+            if places and (now >= next_at or not attempts):
+                next_at = now + head_start
+                try:
+                    attempt = _begin(*places.pop(0))
+                except OSError as error:  # for example, this machine has no IPv6
+                    failure = error
+                    next_at = 0.0
+                    continue
+                attempts[attempt.fileno()] = attempt
+            until = min(next_at, deadline) if places else deadline
+            for descriptor in wait_for(attempts, max(until - monotonic(), 0.0), to_write=True):
+                attempt = attempts.pop(descriptor)
+                code = attempt.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+                if not code:
+                    return attempt
+                attempt.close()
+                failure = socket_error(code)
+                next_at = 0.0
+        raise failure
+    finally:
+        del failure  # its traceback refers to this frame, which would be a reference cycle
+        for attempt in attempts.values():
+            attempt.close()
+
+
+def _begin(place: SocketAddress, source: str) -> socket.socket:
+    family, kind, protocol, _, address = place
+    with _reporting_guards():
+        attempt: socket.socket = for_this_thread(socket, "socket")(family, kind, protocol)
+        try:
+            attempt.setblocking(False)
+            prepare_to_connect(attempt, address[0])
+            if source:
+                attempt.bind((source, 0))
+            attempt.connect(address)  # not `connect_ex`, which guards do not check
+        except (BlockingIOError, InterruptedError):
+            pass  # the handshake goes on
+        except BaseException:
+            attempt.close()
+            raise
+    return attempt
+
+
+class _Names:
+    """Resolves host names. Safe from any thread."""
+
+    def __init__(self) -> None:
+        self.by_place: dict[tuple[str, int], _Name] = {}
+        self.latest: dict[tuple[str, int], tuple[str, bool]] = {}
+        """Name -> the address of the last connection, and whether it was the right one (see `avoid`). If it was, the
+        next connection tries it first, so that all connections to a name lead to the same server. If not, the next
+        connection begins with the address after it."""
+
+    def resolve(self, host: str, port: int, seconds: float) -> list[SocketAddress]:
+        """Return the addresses in the order in which to try them."""
+        key = host, port
+        if key not in self.by_place:
+            with suppress(socket.gaierror):  # `host` is a host name, not an IP address
+                return _look_up(host, port, socket.AI_NUMERICHOST)
+        places = self.by_place.setdefault(key, _Name(host, port)).resolve(seconds)
+        hosts = [place[4][0] for place in places]
+        latest, is_right = self.latest.get(key, ("", False))
+        first = hosts.index(latest) + (not is_right) if latest in hosts else 0
+        return places[first:] + places[:first]
+
+
+class _Name:
+    """The lookups of one host name, and their last response. Safe from any thread."""
+
+    def __init__(self, host: str, port: int) -> None:
+        self._place = host, port
+        self._lock = threading.Lock()
+        self._known: list[SocketAddress] = []
+        self._next: Future[list[SocketAddress]] | None = None
+        """The future for which all callers wait. Several lookups may run for it, and the first one to end sets the
+        result."""
+        self._last: Future[list[SocketAddress]] | None = None
+        """The future of the latest lookup that has ended."""
+        self._rested_at = 0.0
+        """When a whole burst of lookups is allowed again."""
+        self._lookups = 0
+        self.is_slow = False
+
+    def resolve(self, seconds: float) -> list[SocketAddress]:
+        if self._known:
+            seconds = min(seconds / 2, _WHILE_SLOW_S if self.is_slow else _SLOW_LOOKUP_S)
+        try:
+            if timed_waits.is_done(lookup := self._begin(), seconds):
+                return lookup.result()
+            self.is_slow = True
+        except socket.gaierror as error:
+            if error.errno != socket.EAI_AGAIN:
+                raise
+        if known := self._known:
+            return known
+        raise socket.gaierror(socket.EAI_AGAIN, "the name server does not respond")
+
+    def _begin(self) -> Future[list[SocketAddress]]:
+        with self._lock:
+            now = monotonic()
+            if self._next is None:
+                if self._last is not None and self._rested_at - now > (_LOOKUP_BURST - 1) * _LOOKUP_INTERVAL_S:
+                    return self._last
+                self._rested_at = max(self._rested_at, now) + _LOOKUP_INTERVAL_S
+            response = self._next or Future()
+            # Start a further lookup if lookups are slow: the running one may have lost a packet, and a new one can end
+            # first.
+            if self._next is None or (self.is_slow and self._lookups < _MOST_LOOKUPS):
+                try:
+                    start_thread("resolve", self._run, response)
+                except RuntimeError as error:  # the system cannot start another thread
+                    raise OSError(errno.EAGAIN, str(error)) from None
+                self._lookups += 1
+            self._next = response
+            return response
+
+    def _run(self, response: Future[list[SocketAddress]]) -> None:
+        began = monotonic()
+        places: list[SocketAddress] = []
+        failure: Exception | None = None
+        try:
+            places = _look_up(*self._place)
+        except Exception as error:
+            failure = error
+        with self._lock:
+            self._lookups -= 1
+            if response is not self._next:  # another lookup has ended first, perhaps with a failure
+                self._known = self._known or places
+                return
+            self._next = None
+            self._last = response
+            self.is_slow = monotonic() - began > _SLOW_LOOKUP_S
+            if getattr(failure, "errno", 0) != socket.EAI_AGAIN:
+                self._known = places
+        if failure is None:
+            response.set_result(places)
+        else:
+            response.set_exception(failure)
+
+
+def _look_up(host: str, port: int, flags: int = 0) -> list[SocketAddress]:
+    getaddrinfo = for_this_thread(socket, "getaddrinfo")
+    with _reporting_guards():
+        return [*getaddrinfo(system_host(host), port, type=socket.SOCK_STREAM, flags=flags)]
+
+
+_names = _Names()
+_sources: tuple[dict[int, str], Callable[[str], bool]] = {}, bool
+"""Address family -> the IP address to connect from; and to which addresses this applies (`connect_from`)."""
+_connections: Final = WeakSet[socket.socket]()
+
+
+def close_after_fork(connected: socket.socket) -> None:
+    """Let a forked process close its copy of the socket. The copy would keep the connection open after this process has
+    ended."""
+    _connections.add(connected)
+
+
+def _after_fork() -> None:
+    """Forget the lookups in progress and the connections, since their threads do not exist in the child process."""
+    global _names
+    _names = _Names()
+    for connected in [*_connections]:
+        with suppress(OSError):
+            connected.close()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork)

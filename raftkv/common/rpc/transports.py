@@ -1,0 +1,39 @@
+"""Chooses the transport of outgoing calls: the built-in one (stream.py), or grpcio (grpcio/stream.py)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, Protocol
+
+from raftkv.common.rpc.stream import Stream
+
+BUILTIN: Final = "builtin"
+GRPCIO: Final = "grpcio"
+TRANSPORTS: Final = BUILTIN, GRPCIO
+
+
+class OpenedStream(Protocol):
+    """A call to a server, by either transport."""
+
+    def send(self, data: bytes, is_last: bool = False) -> None: ...
+
+    def cancel(self) -> None: ...
+
+
+class TimedStream(OpenedStream, Protocol):
+    silence_s: float | None
+    """The `silence_s` argument of `Stream`. Unless it was None, it may be changed at any time."""
+
+    @property
+    def delivered_frames(self) -> int: ...
+
+    def unseen_s(self, size: int) -> float: ...
+
+
+def stream_type(transport: str) -> Callable[..., TimedStream]:
+    """Return the class of a transport's streams. Both take the arguments of `Stream`."""
+    if transport == BUILTIN:
+        return Stream
+    from raftkv.common.rpc.grpcio.stream import GrpcioStream  # here, because importing grpcio takes 0.1 s
+
+    return GrpcioStream

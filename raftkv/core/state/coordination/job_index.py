@@ -1,0 +1,333 @@
+"""Knows the next free job of each queue (protocol/queue_keys.py), and how many jobs are in each state.
+
+The index is derived from the keys, and every write updates it, even a write by an older worker or through etcd's API.
+The results that operations get from the index depend only on the keys, and not on when the index was built.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from heapq import heappop, heappush
+from typing import Final, NamedTuple
+
+from raftkv.common.protocol.queue_keys import (
+    CONTROL,
+    FAILED,
+    FAILED_ORDER,
+    JOBS,
+    MAX_PRIORITY,
+    ORDER,
+    PAUSE,
+    PAUSED,
+    PRIORITY,
+    TAKEN,
+    Order,
+    decode_order,
+    is_delayed,
+    split_key,
+)
+from raftkv.core.state.coordination.job_order import JobOrder, ascending
+from raftkv.core.state.coordination.job_times import RecentQueues
+from raftkv.core.state.coordination.queue_table import QueueIndex, QueueTable
+from raftkv.core.state.pauses import in_pieces, let_others_run
+from raftkv.core.state.record import create_revision_of, lease_of, mod_revision_of, value_of, version_of
+
+_REVISION_BYTES: Final = 8
+_HEAP_ITEM_BYTES: Final = 64
+_PIECE: Final = 500
+_MAX_SKIPPED: Final = 1000
+_PRIORITIES: Final = {b"%d" % number: number for number in range(-MAX_PRIORITY, MAX_PRIORITY + 1)}
+_OF_PRIORITY: Final = PRIORITY.removeprefix(TAKEN)
+_OF_CONTROL: Final = CONTROL.removeprefix(TAKEN)
+_OF_ORDER: Final = ORDER.removeprefix(TAKEN)
+_OF_PAUSE: Final = PAUSE.removeprefix(TAKEN)
+_ORDER_ITEM_BYTES: Final = 300
+_LARGE_BYTES: Final = 16 << 10
+_SLACK: Final = 4
+"""A queue's heaps are rebuilt when they have more than three items for each job, plus this number. A transaction adds
+two items for a job with a priority, since it writes the job before the priority."""
+
+
+class Orphan(NamedTuple):
+    """A job or a failed job that has been deleted, while the key with its order still existed."""
+
+    name: bytes
+    part: bytes
+    """JOBS or FAILED."""
+    id: bytes
+    create_revision: int
+
+
+class JobIndex:
+    """The index of the jobs of all queues. Only the thread that holds the replica's lock may use it."""
+
+    def __init__(
+        self, find: Callable[[bytes], bytes | None], pause: Callable[[], None], process_of: Callable[[int], bytes]
+    ) -> None:
+        """`find` returns the current record of a key, or None. `pause` is as in `Hooks`."""
+        self._find = find
+        self._pause = pause
+        self._process_of = process_of
+        self._time_ms = 0
+        self.recent = RecentQueues()
+        self.queues = QueueTable()
+        self.taken_keys = self.taken_bytes = 0
+        """The number of all keys in `.taken`, and the size of these keys and their records."""
+        self.large_bytes = 0
+        """The size of the large jobs of all queues."""
+        self.heap_bytes = 0
+        """An estimate of the memory that the heaps take for the jobs of all queues. No result may depend on it."""
+        self.handed_out = 0
+        """The bytes of the jobs that the current entry has handed to workers. TAKEN_BYTES_PER_ENTRY limits them."""
+        self._priority_keys = 0
+        self._control_keys = 0
+        self._dormant: set[bytes] | None = set()
+        """The keys under CONTROL, until `enable_control_keys` gives them their meaning. None from then on."""
+        self.paused: set[bytes] = set()
+        """The names of the paused queues, which need not have jobs."""
+        self.orphans: list[Orphan] = []
+        """The work for `settle_orders` (queues.py). It is empty between two entries."""
+        self.changed: dict[bytes, int] | None = None
+        """The name of each queue that has changed -> how many of its jobs were taken. None unless the server has put a
+        dict here to collect the changes."""
+
+    def free(self, name: bytes) -> int:
+        """The number of jobs that workers could take now."""
+        queue = self.queues.get(name)
+        return 0 if queue is None or name in self.paused else queue.free
+
+    def free_ids(self, name: bytes) -> Iterator[bytes]:
+        """Yield the ids of the free jobs, in the order in which workers would get them."""
+        queue = self.queues[name]
+        for priority in sorted(queue.heaps, reverse=True):
+            for count, item in enumerate(ascending(queue.heaps[priority]), 1):
+                if self._if_free(name, queue, priority, item):
+                    yield item[_REVISION_BYTES:]
+                if not count % _PIECE:
+                    self._pause()
+
+    def has_followers(self, name: bytes, id: bytes) -> bool:
+        """Whether other jobs have the ordering key of this one."""
+        queue = self.queues.get(name) if self._control_keys else None
+        return queue is not None and queue.order is not None and queue.order.has_followers(id)
+
+    def order_of(self, key: bytes, job: bytes | None) -> Order | None:
+        """Return the order that `key` holds, if it counts for the job or the failed job with this record."""
+        record = self._find(key) if self._control_keys else None
+        if record is None or job is None or mod_revision_of(record) < create_revision_of(job):
+            return None
+        return decode_order(value_of(record))
+
+    def enable_control_keys(self) -> None:
+        """Obey orders and pauses from now on, including those that were written earlier."""
+        keys, self._dormant = self._dormant, None
+        for key in sorted(keys or ()):
+            name, _, id = split_key(key)
+            self._update_control_key(name, self.queues.get(name) or QueueIndex(), id, 1)
+
+    def oldest(self, name: bytes) -> tuple[bytes, bytes] | None:
+        """Return the id and the record of the free job that was created first. Among the jobs of one transaction, it is
+        the one with the lowest id."""
+        queue = self.queues.get(name)
+        if queue is None:
+            return None
+        tops = [top for priority in list(queue.heaps) if (top := self._top(name, queue, priority))]
+        return min(tops, key=lambda top: (create_revision_of(top[1]), top[0]), default=None)
+
+    def oldest_never_held(self, name: bytes) -> int:
+        """The create revision of the oldest free job that has been neither delayed nor taken. 0 if there is none, or if
+        the search gives up after `_MAX_SKIPPED` other jobs."""
+        queue = self.queues[name]
+        if queue.free <= len(queue.times.freed):
+            return 0
+        priorities = [priority for priority in list(queue.heaps) if self._top(name, queue, priority)]
+        frontier = sorted((queue.heaps[priority][0], priority, 0) for priority in priorities)
+        for _ in range(_MAX_SKIPPED):
+            if not frontier:
+                break
+            item, priority, at = heappop(frontier)
+            if item[_REVISION_BYTES:] not in queue.times.freed and self._if_free(name, queue, priority, item):
+                return int.from_bytes(item[:_REVISION_BYTES], "big")
+            for position, child in enumerate(queue.heaps[priority][2 * at + 1 : 2 * at + 3], 2 * at + 1):
+                heappush(frontier, (child, priority, position))
+        self._pause()
+        return 0
+
+    def finish_restore(self, time_ms: int) -> None:
+        """Complete the index after it has received a snapshot's keys, which arrive in any order. This sorts the running
+        jobs by when they were taken."""
+        for names in in_pieces(self.queues.names(), let_others_run):  # as in `Store.restore_keys`
+            for name in names:
+                times = self.queues[name].times
+                takes = sorted((create_revision_of(self._find(name + TAKEN + id) or b""), id) for id in times.running)
+                times.running = {id: None for _, id in takes}
+                times.served_ms = time_ms
+
+    def most_urgent(self, name: bytes) -> tuple[bytes, bytes] | None:
+        """Like `oldest`, but only among the free jobs with the highest priority. None if the queue is paused."""
+        queue = None if name in self.paused else self.queues.get(name)
+        while queue is not None and queue.heaps:
+            if top := self._top(name, queue, max(queue.heaps)):
+                return top
+        return None
+
+    def priority(self, name: bytes, id: bytes, job: bytes) -> int:
+        record = self._find(name + PRIORITY + id) if self._priority_keys else None
+        if record is None or mod_revision_of(record) < create_revision_of(job):
+            return 0
+        return _PRIORITIES.get(value_of(record), 0)
+
+    def _top(self, name: bytes, queue: QueueIndex, priority: int) -> tuple[bytes, bytes] | None:
+        heap = queue.heaps[priority]
+        while heap:
+            if record := self._if_free(name, queue, priority, heap[0]):
+                return heap[0][_REVISION_BYTES:], record
+            heappop(heap)
+            queue.items -= 1
+            # Pause now and then: this loop may have to skip half of a long queue, if those jobs were cancelled.
+            if not queue.items % _PIECE:
+                self._pause()
+        del queue.heaps[priority]
+        return None
+
+    def update(self, key: bytes, old: bytes | None, new: bytes | None, time_ms: int) -> None:
+        """Update the index after a key's record has changed from `old` to `new`. The store may already contain later
+        changes, which further calls will report."""
+        name, part, id = split_key(key)
+        if not (name and part):
+            return
+        queue = self.queues.get(name)
+        if queue is None:
+            queue = QueueIndex()
+            queue.times.created_ms = time_ms
+            self.queues.add(name, queue)
+        self._time_ms = time_ms
+        if queue.jobs <= len(queue.held) or (queue.order is not None and not queue.free):
+            queue.times.served_ms = time_ms
+        created = (old is None) - (new is None)
+        was_running = queue.held.get(id) is False
+        if old is not None and new is None and self._control_keys and part != TAKEN:
+            self._note_orphan(name, part, id, old)
+        if part == FAILED:
+            queue.failed += created
+        elif part == JOBS:
+            queue.jobs += created
+            self.heap_bytes += created * (_HEAP_ITEM_BYTES + len(id))
+            if growth := _size_if_large(new) - _size_if_large(old):
+                self.large_bytes += growth
+                queue.large_bytes += growth
+                queue.largest = max(queue.largest, _size_if_large(new))
+            if created and (self._control_keys or queue.order is not None):
+                self._update_order(name, queue, id)
+            self._update_job(name, queue, id, created > 0)
+        else:
+            self.taken_keys += created
+            self.taken_bytes += created * len(key) + len(new or b"") - len(old or b"")
+            self._update_job(name, queue, id, False)
+            if id.startswith(_OF_PRIORITY):
+                self._priority_keys += created
+                self._update_job(name, queue, id.removeprefix(_OF_PRIORITY), True)
+            elif id.startswith(_OF_CONTROL):
+                self._update_control_key(name, queue, id, created)
+        if self.changed is not None:
+            self.changed[name] = self.changed.get(name, 0) + (not was_running and queue.held.get(id) is False)
+        if not (queue.jobs or queue.failed):
+            self.queues.remove(name)
+            self.recent.note_emptied(name, queue.times, time_ms)
+
+    def _note_orphan(self, name: bytes, part: bytes, id: bytes, job: bytes) -> None:
+        if self.order_of(name + (ORDER if part == JOBS else FAILED_ORDER) + id, job) is not None:
+            self.orphans.append(Orphan(name, part, id, create_revision_of(job)))
+
+    def _update_control_key(self, name: bytes, queue: QueueIndex, id: bytes, created: int) -> None:
+        if self._dormant is not None:
+            if created > 0:
+                self._dormant.add(name + TAKEN + id)
+            elif created < 0:
+                self._dormant.discard(name + TAKEN + id)
+            return
+        self._control_keys += created
+        if id == _OF_PAUSE:
+            record = self._find(name + PAUSE)
+            if record is not None and value_of(record) == PAUSED:
+                self.paused.add(name)
+            else:
+                self.paused.discard(name)
+                queue.times.served_ms = self._time_ms
+        elif id.startswith(_OF_ORDER):
+            job_id = id.removeprefix(_OF_ORDER)
+            self.heap_bytes += created * (_ORDER_ITEM_BYTES + 2 * len(job_id))
+            if queue.jobs:  # else the job's own update is still to come
+                self._update_order(name, queue, job_id)
+                self._update_job(name, queue, job_id, True)
+
+    def _update_order(self, name: bytes, queue: QueueIndex, id: bytes) -> None:
+        """Give the job its place among the jobs of its ordering key, and update the other jobs that this affects."""
+        job = self._find(name + JOBS + id)
+        order = self.order_of(name + ORDER + id, job)
+        if order is None and queue.order is None:
+            return
+        jobs = queue.order = JobOrder() if queue.order is None else queue.order
+        affected = [jobs.remove(id)]
+        if job is not None and order is not None:
+            affected.append(jobs.add(id, order.key, create_revision_of(job), order.position))
+        if not jobs:
+            queue.order = None
+        for other in affected:
+            if other is not None:
+                self._update_job(name, queue, other, True)
+
+    def _update_job(self, name: bytes, queue: QueueIndex, id: bytes, is_new: bool) -> None:
+        job = self._find(name + JOBS + id)
+        taken = None if job is None else self._find(name + TAKEN + id)
+        was_delayed = queue.held.pop(id, None)
+        queue.delayed -= bool(was_delayed)
+        version = 0 if job is None else version_of(job)
+        is_behind = False
+        if queue.order is not None:
+            is_behind = queue.order.is_behind(id)
+            if is_behind and taken is not None:
+                queue.order.delayed_behind.add(id)
+            else:
+                queue.order.delayed_behind.discard(id)
+        if job is not None and taken is not None:
+            queue.held[id] = delays = is_delayed(version, version_of(taken))
+            queue.delayed += delays
+        elif job is not None and not is_behind and (is_new or was_delayed is not None):
+            item = create_revision_of(job).to_bytes(_REVISION_BYTES, "big") + id
+            heappush(queue.heaps.setdefault(self.priority(name, id, job), []), item)
+            queue.items += 1
+        times = queue.times
+        times.update(name, id, version - 1, was_delayed, queue.held.get(id), self._time_ms)
+        if is_behind:
+            times.freed.pop(id, None)
+        if taken is not None and id in times.retried and id in times.running:
+            times.retried_by[id] = times.last_retrier = self._process_of(lease_of(taken))
+        if queue.items > 3 * queue.jobs + _SLACK:
+            self._rebuild(name, queue)
+
+    def _rebuild(self, name: bytes, queue: QueueIndex) -> None:
+        """Drop the heap items of jobs that were cancelled, or that workers of an older release have taken."""
+        heaps, queue.heaps = queue.heaps, {}
+        seen: set[bytes] = set()
+        for priority, items in heaps.items():
+            for some in in_pieces(items, self._pause):
+                for item in some:
+                    if item not in seen and self._if_free(name, queue, priority, item):
+                        seen.add(item)
+                        heappush(queue.heaps.setdefault(priority, []), item)
+        queue.items = len(seen)
+
+    def _if_free(self, name: bytes, queue: QueueIndex, priority: int, item: bytes) -> bytes | None:
+        """Return the record of a heap item's job if the job is still free and has this priority, or else None."""
+        id = item[_REVISION_BYTES:]
+        job = None if id in queue.held else self._find(name + JOBS + id)
+        if job is None or create_revision_of(job) != int.from_bytes(item[:_REVISION_BYTES], "big"):
+            return None
+        if queue.order is not None and queue.order.is_behind(id):
+            return None
+        return job if self.priority(name, id, job) == priority else None
+
+
+def _size_if_large(record: bytes | None) -> int:
+    return len(record) if record is not None and len(record) > _LARGE_BYTES else 0

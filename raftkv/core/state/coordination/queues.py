@@ -1,0 +1,289 @@
+"""The operations of work queues. protocol/queue_keys.py describes their keys.
+
+Only a new job needs space. What workers add is at most one short key for each job, and a limit on that could keep them
+from emptying a full store.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from raftkv.common.protocol import signatures as ops
+from raftkv.common.protocol.operations import DONE, FOR_PINGS, Result, Status
+from raftkv.common.protocol.queue_keys import (
+    FAILED,
+    FAILED_ORDER,
+    JOBS,
+    MAX_ORDERING_KEY_BYTES,
+    MAX_PRIORITY,
+    ORDER,
+    PAUSE,
+    PAUSED,
+    PRIORITY,
+    TAKEN,
+    Order,
+    TakenJob,
+    decode_order,
+    split_key,
+    split_names,
+    with_revision,
+)
+from raftkv.common.protocol.revisions import from_etcd, to_etcd
+from raftkv.common.protocol.versions import DEADLINES_VERSION
+from raftkv.core.state.coordination.holders import check_lease, if_held, use_lease
+from raftkv.core.state.coordination.job_index import Orphan
+from raftkv.core.state.pauses import in_pieces
+from raftkv.core.state.record import KEY_OVERHEAD_BYTES, create_revision_of, lease_of, value_of, version_of
+from raftkv.core.state.store import MALFORMED, NO_SPACE, NOT_DONE, Store
+
+TAKEN_BYTES_PER_ENTRY: Final = 4 << 20
+"""The most bytes of jobs that one entry hands out. Once it is reached, the entry's remaining takes have to be sent
+again. This bounds the time to apply the entry and the size of its response. All members must use the same number."""
+_BYTES_PER_EXPIRED_JOB: Final = 8 << 10
+"""Each expired job that a take deletes counts as this many bytes towards TAKEN_BYTES_PER_ENTRY."""
+_FREE_PAUSES: Final = 1024
+"""So many pauses are always admitted, even if the store's limit was lowered or its reserve is exhausted."""
+
+_Next = tuple[bytes, bytes, bytes]
+"""A queue's name, and the id and the record of its next job."""
+
+
+def put_job(store: Store, op: ops.PutJob) -> Result:
+    return _put(store, op, 0, 0)
+
+
+def put_job_with_options(store: Store, op: ops.PutJobWithOptions) -> Result:
+    return _put(store, op, op.priority, op.expires)
+
+
+def put_ordered_job(store: Store, op: ops.PutOrderedJob) -> Result:
+    if op.id_bytes < 0 or not 0 < len(op.id_and_key) - op.id_bytes <= MAX_ORDERING_KEY_BYTES:
+        return MALFORMED
+    job = ops.PutJob(op.name, op.value, op.delay, op.id_and_key[: op.id_bytes])
+    return _put(store, job, op.priority, op.expires, op.id_and_key[op.id_bytes :])
+
+
+def _put(
+    store: Store, op: ops.PutJob | ops.PutJobWithOptions, priority: int, expires: int, ordering_key: bytes = b""
+) -> Result:
+    """Add a job to its queue. Returns NOT_DONE if the queue already has a job with this id."""
+    key = op.name + JOBS + op.id
+    if not op.id or abs(priority) > MAX_PRIORITY:
+        return MALFORMED
+    store.reap(key)
+    if store.find(key) is not None:
+        return NOT_DONE
+    others = [(op.name + TAKEN + op.id, b"", op.delay)] if op.delay else []
+    if priority:
+        others.append((op.name + PRIORITY + op.id, b"%d" % priority, expires))
+    if ordering_key:
+        others.append((op.name + ORDER + op.id, Order(ordering_key).encode(), 0))
+    size = len(op.value) + (store.ttl_bytes if expires else 0)
+    if ordering_key and store.quotas.all:  # unlike the older operations, this one obeys a quota on a part of the queue
+        sizes = [(other, len(value) + (store.ttl_bytes if ttl else 0)) for other, value, ttl in others]
+        has_space = store.fits_all([(key, size), *sizes])
+    else:
+        for other, value, ttl in others:
+            size += len(other) + len(value) + KEY_OVERHEAD_BYTES + (store.ttl_bytes if ttl else 0)
+        has_space = store.fits(key, size)
+    if not has_space:
+        return NO_SPACE
+    for other, value, ttl in others:
+        store.put_with_ttl(other, value, ttl, store.revision + 1)
+    store.put_with_ttl(key, op.value, expires, store.revision + 1)
+    store.revision += 1
+    return DONE
+
+
+def pause_queue(store: Store, op: ops.PauseQueue) -> Result:
+    """Pause or resume a queue. Returns NOT_DONE if it is in that state already."""
+    key = op.name + PAUSE
+    if split_key(key)[0] != op.name:
+        return MALFORMED
+    store.reap(key)
+    if (op.name in store.jobs.paused) == bool(op.pauses):
+        return NOT_DONE
+    if not op.pauses:
+        store.delete(key, store.find(key) or b"", store.revision + 1)
+    elif len(store.jobs.paused) < _FREE_PAUSES or store.fits(key, len(PAUSED), FOR_PINGS):
+        store.put(key, PAUSED, 0, store.revision + 1)
+    else:
+        return NO_SPACE
+    store.revision += 1
+    return DONE
+
+
+def take_job(store: Store, op: ops.TakeJob) -> Result:
+    return _take(store, op, [op.name], 0)
+
+
+def take_any_job(store: Store, op: ops.TakeAnyJob) -> Result:
+    return _take(store, op, split_names(op.name), op.turn)
+
+
+def _take(store: Store, op: ops.TakeJob | ops.TakeAnyJob, names: list[bytes], turn: int) -> Result:
+    """Give the next free job to the lease. If that job has had all its attempts, because its last worker has died, set
+    it aside instead, and return it with NOT_DONE. Without a free job, the revision is 0. After NOT_DONE with another
+    revision, the worker sends the operation again."""
+    check_lease(store, op.lease, op.ttl)
+    while True:
+        store.pause()
+        if (found := _choose(store, names, turn)) is None:
+            return NOT_DONE
+        if store.jobs.handed_out >= TAKEN_BYTES_PER_ENTRY and store.cluster_version >= DEADLINES_VERSION:
+            return Result(Status.NOT_DONE, to_etcd(store.revision))
+        name, id, job = found
+        if not store.is_overdue(job):
+            break
+        store.reap(name + JOBS + id)
+        store.jobs.handed_out += _BYTES_PER_EXPIRED_JOB
+    store.jobs.handed_out += len(job)
+    store.revision += 1
+    if 0 < op.max_attempts < version_of(job):
+        _set_aside(store, name, id, job)
+        failed = TakenJob(_label(op, name, id), b"", version_of(job) - 1, True)
+        return Result(Status.NOT_DONE, to_etcd(store.revision), failed.encode())
+    use_lease(store, op.lease, op.ttl, op.process)
+    store.put(name + TAKEN + id, b"", op.lease, store.revision)
+    store.put(name + JOBS + id, value_of(job), 0, store.revision)
+    # A job that is taken no longer expires, so the key with its priority must not expire either.
+    if lease_of(job) and (priority := _priority_record(store, name, id, job)):
+        store.put(name + PRIORITY + id, value_of(priority), 0, store.revision)
+    response = _encode_job(store, op, names, name, id, store.revision) if store.needs_responses else None
+    return Result(Status.DONE, to_etcd(store.revision), response)
+
+
+def _choose(store: Store, names: list[bytes], turn: int) -> _Next | None:
+    jobs = store.jobs
+    by_priority: dict[int, list[_Next]] = {}
+    for name in names:
+        if found := jobs.most_urgent(name) if store.cluster_version >= DEADLINES_VERSION else jobs.oldest(name):
+            id, job = found
+            if not turn:
+                return name, id, job
+            by_priority.setdefault(jobs.priority(name, id, job), []).append((name, id, job))
+    if not by_priority:
+        return None
+    highest = by_priority[max(by_priority)]
+    return highest[(turn - 1) % len(highest)]
+
+
+def recall_job(store: Store, op: ops.TakeJob | ops.TakeAnyJob, revision: int) -> bytes | None:
+    """Find the job that a lease has taken at this revision, if it still holds it."""
+    names = split_names(op.name) if isinstance(op, ops.TakeAnyJob) else [op.name]
+    held = ((name, id) for name in names for id, at in _jobs_of(store, name, op.lease) if at == revision)
+    return next((_encode_job(store, op, names, name, id, from_etcd(revision)) for name, id in held), None)
+
+
+def ack_job(store: Store, op: ops.AckJob) -> Result:
+    if (taken := if_held(store, op.name + TAKEN + op.id, op.lease, op.revision)) is None:
+        return NOT_DONE
+    store.revision += 1
+    if (job := _job_of(store, op.name + JOBS + op.id, taken)) is not None:
+        _delete_job(store, op.name, op.id, job)
+    store.delete(op.name + TAKEN + op.id, taken, store.revision)
+    return DONE
+
+
+def return_job(store: Store, op: ops.ReturnJob) -> Result:
+    """Give back a job that a worker holds. Unless `op.counts` is set, the attempt is not counted.
+
+    A worker that has stopped waiting for the result of `take_job` does not know the job's id, and names only its lease.
+    """
+    id, revision = op.id, op.revision
+    if not id:
+        id, revision = next(_jobs_of(store, op.name, op.lease), (id, revision))
+    key = op.name + JOBS + id
+    taken_key = op.name + TAKEN + id
+    if (taken := if_held(store, taken_key, op.lease, revision)) is None:
+        return NOT_DONE
+    job = _job_of(store, key, taken)
+    store.pause()  # an entry may copy hundreds of large jobs
+    store.revision += 1
+    if job and op.sets_aside:
+        _set_aside(store, op.name, id, job)
+    elif job and not op.counts and version_of(job) > 1:
+        store.put(key, value_of(job), lease_of(job), store.revision, step=-1)
+    if job and op.delay and not op.sets_aside:
+        store.put_with_ttl(taken_key, b"", op.delay, store.revision)
+    else:
+        store.delete(taken_key, taken, store.revision)
+    return DONE
+
+
+def _job_of(store: Store, key: bytes, taken: bytes) -> bytes | None:
+    """Return the record of the job that a key in `.taken` holds. Returns None if that job was deleted, even if another
+    job has its id now."""
+    job = store.find(key)
+    return job if job and create_revision_of(job) <= create_revision_of(taken) else None
+
+
+def _jobs_of(store: Store, name: bytes, lease: int) -> Iterator[tuple[bytes, int]]:
+    """The ids of the jobs that a lease holds, each with the revision at which it was taken."""
+    for key in sorted(store.leases[lease].keys) if lease in store.leases else ():
+        if key.startswith(name + TAKEN):
+            yield key.removeprefix(name + TAKEN), to_etcd(create_revision_of(store.find(key) or b""))
+
+
+def _set_aside(store: Store, name: bytes, id: bytes, job: bytes) -> None:
+    failed = name + FAILED + id
+    while store.find(failed) is not None:
+        failed = with_revision(failed, to_etcd(create_revision_of(job)))
+    store.put(failed, value_of(job), 0, store.revision)
+    _delete_job(store, name, id, job)
+
+
+def _delete_job(store: Store, name: bytes, id: bytes, job: bytes) -> None:
+    store.delete(name + JOBS + id, job, store.revision)
+    if priority := _priority_record(store, name, id, job):
+        store.delete(name + PRIORITY + id, priority, store.revision)
+
+
+def settle_orders(store: Store) -> None:
+    """Delete the orders of the jobs that have just been deleted, at the revision that has just been written. If a job
+    has moved to or from the failed jobs in this revision, its order moves too."""
+    orphans, store.jobs.orphans = store.jobs.orphans, []
+    for some in in_pieces(sorted(orphans), store.pause):
+        for orphan in some:
+            name, part, id, _ = orphan
+            key = name + (ORDER if part == JOBS else FAILED_ORDER) + id
+            record = store.find(key)
+            if record is None or store.jobs.order_of(key, store.find(name + part + id)) is not None:
+                continue  # the operation has deleted the order too, or has put another job with this id
+            store.delete(key, record, store.revision)
+            if (order := decode_order(value_of(record))) and (moved := _moved_order(store, orphan)):
+                store.put(moved, Order(order.key).encode(), 0, store.revision)
+
+
+def _moved_order(store: Store, orphan: Orphan) -> bytes | None:
+    """Return the key for the order of a deleted job, if the present revision has created the job's successor."""
+    name, part, id, created = orphan
+    new_part, of_order = (FAILED, FAILED_ORDER) if part == JOBS else (JOBS, ORDER)
+    while (successor := store.find(name + new_part + id)) is not None:
+        if create_revision_of(successor) == store.revision:
+            key = name + of_order + id
+            return key if store.jobs.order_of(key, successor) is None else None
+        if part == FAILED:
+            break
+        id = with_revision(id, to_etcd(created))
+    return None
+
+
+def _priority_record(store: Store, name: bytes, id: bytes, job: bytes) -> bytes | None:
+    has_priority = store.cluster_version >= DEADLINES_VERSION and store.jobs.priority(name, id, job) != 0
+    return store.find(name + PRIORITY + id) if has_priority else None
+
+
+def _label(op: ops.TakeJob | ops.TakeAnyJob, name: bytes, id: bytes) -> bytes:
+    return name + JOBS + id if isinstance(op, ops.TakeAnyJob) else id
+
+
+def _encode_job(
+    store: Store, op: ops.TakeJob | ops.TakeAnyJob, names: list[bytes], name: bytes, id: bytes, taken_at: int
+) -> bytes | None:
+    job = store.find(name + JOBS + id)
+    has_more = any(store.jobs.free(each) > 0 for each in names) or store.jobs.has_followers(name, id)
+    if job and taken_at >= store.history.compacted:  # the job may have been overwritten since it was taken
+        job = store.history.record_at(name + JOBS + id, taken_at, store.find)
+    return job and TakenJob(_label(op, name, id), value_of(job), version_of(job) - 1, has_more).encode()

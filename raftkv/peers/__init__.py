@@ -1,1 +1,0 @@
-"""Messages between members: conversion, senders, snapshot transfer."""

@@ -1,0 +1,132 @@
+"""The metrics of work queues and locks. Only the leader has them, since only it knows the present log time."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, field
+from functools import partial
+from heapq import heappop, heappush
+from typing import Final, NamedTuple
+
+from raftkv.core.state.machine import StateMachine
+from raftkv.server.api.http.exposition import Metric, labels, metric
+from raftkv.server.services.coordination.queues import count_jobs
+from raftkv.server.services.observation.holders import longest_hold_ms
+from raftkv.server.services.server import Server
+from raftkv.wire import raft_pb2 as wire
+
+MAX_LABELS: Final = 50
+BACKLOG_JOBS: Final = 100
+"""A queue with this many jobs gets a label of its own at once, since an autoscaler may have to start its workers."""
+_STATES: Final = ("waiting", "running", "delayed", "failed")
+OTHERS: Final = "(others)"
+_QUEUES_PER_STEP: Final = 200
+
+
+class QueueReading(NamedTuple):
+    """The figures of one queue."""
+
+    queue: wire.QueuesResponse.Queue
+    since_ms: int | None = None
+    """The log time of the queue's first use; None unless the queue is long-lived."""
+
+
+def read_queues(server: Server) -> Iterator[QueueReading]:
+    """Read the queues at the leader. Waits for the replica's lock, in steps between which other work goes on."""
+
+    def count(some: list[bytes], machine: StateMachine) -> list[QueueReading]:
+        time_ms = server.host.status().log_time_ms
+        return [_read_queue(machine, name, time_ms) for name in some]
+
+    def list_names(machine: StateMachine) -> list[bytes]:
+        jobs = machine.jobs
+        time_ms = server.host.status().log_time_ms
+        empty = dict.fromkeys([*jobs.recent.emptied_lately(time_ms), *sorted(jobs.paused)])
+        return jobs.queues.names() + [name for name in empty if name not in jobs.queues]
+
+    if not server.host.status().serving or (names := server.read_locally(list_names)) is None:
+        return
+    yield QueueReading(wire.QueuesResponse.Queue())  # so "(others)" reports 0 between two short-lived queues
+    for start in range(0, len(names), _QUEUES_PER_STEP):
+        yield from server.read_locally(partial(count, names[start : start + _QUEUES_PER_STEP])) or ()
+
+
+def _read_queue(machine: StateMachine, name: bytes, time_ms: int) -> QueueReading:
+    index = machine.jobs.queues.get(name)
+    if index is not None and (index.delayed or index.failed or index.jobs >= BACKLOG_JOBS):
+        index.times.will_last = True
+    since_ms = machine.jobs.recent.long_lived_since(name, index.times if index else None, time_ms)
+    if since_ms is None and name in machine.jobs.paused:
+        since_ms = time_ms
+    return QueueReading(count_jobs(machine, name, time_ms, holds=1), since_ms)
+
+
+@dataclass(slots=True)
+class _Figures:
+    """The values of one label, which may stand for many queues."""
+
+    jobs: dict[str, int] = field(default_factory=lambda: dict.fromkeys(_STATES, 0))
+    overdue_ms: int = 0
+    held_ms: int = 0
+    attempts: int = 0
+    paused: int = 0
+
+    def add(self, queue: wire.QueuesResponse.Queue) -> None:
+        for state in _STATES:
+            self.jobs[state] += getattr(queue, state)
+        self.paused += queue.is_paused
+        health = queue.health
+        self.overdue_ms = max(self.overdue_ms, health.overdue_ms)
+        self.held_ms = max(self.held_ms, health.holds[0].held_ms if health.holds else 0)
+        self.attempts = max(self.attempts, health.most_attempts)
+
+
+def _figures_by_label(readings: Iterable[QueueReading], named: int) -> dict[str, _Figures]:
+    """Return the figures of each label. Only the `named` best candidates for a label are kept in memory, and the other
+    queues are added up as they arrive."""
+    figures = defaultdict[str, _Figures](_Figures)
+    candidates: list[tuple[int, int, int, wire.QueuesResponse.Queue]] = []
+    for position, (queue, since_ms) in enumerate(readings):
+        if since_ms is None:
+            figures[OTHERS].add(queue)
+            continue
+        # A single job may be a reply that nobody has fetched, so it does not displace an older queue that is empty.
+        jobs = max(queue.waiting + queue.running + queue.delayed + queue.failed, 1)
+        heappush(candidates, (jobs, -since_ms, -position, queue))
+        if len(candidates) > named:
+            figures[OTHERS].add(heappop(candidates)[-1])
+    for *_, queue in sorted(candidates, reverse=True):
+        figures[queue.name.decode(errors="backslashreplace")].add(queue)
+    return figures
+
+
+def of_queues(readings: Iterable[QueueReading], named: int) -> list[Metric]:
+    """Return the metrics of the queues. The `named` long-lived queues with the most jobs get labels of their own. All
+    other queues share one label, so that alerts miss no queue."""
+    figures = _figures_by_label(readings, named)
+
+    def by_queue(figure: Callable[[_Figures], float]) -> dict[str, float]:
+        return {labels(queue=name): figure(each) for name, each in figures.items()}
+
+    jobs = {labels(queue=name, state=state): each.jobs[state] for name, each in figures.items() for state in _STATES}
+    return [
+        metric("raftkv_queue_jobs", jobs),
+        metric("raftkv_queue_oldest_age_seconds", by_queue(lambda each: each.overdue_ms / 1000)),
+        metric("raftkv_queue_longest_hold_seconds", by_queue(lambda each: each.held_ms / 1000)),
+        metric("raftkv_queue_most_attempts", by_queue(lambda each: each.attempts)),
+        metric("raftkv_queue_paused", by_queue(lambda each: each.paused)),
+    ]
+
+
+def read_locks(server: Server) -> float | None:
+    """The longest hold of a lock that alerts should see, in seconds. Waits for the replica's lock."""
+
+    def read(machine: StateMachine) -> float:
+        return longest_hold_ms(machine, server.host.status().log_time_ms) / 1000
+
+    return server.read_locally(read) if server.host.status().serving else None
+
+
+def of_locks(longest_s: float | None) -> Metric:
+    return metric("raftkv_lock_longest_hold_seconds", {} if longest_s is None else longest_s)

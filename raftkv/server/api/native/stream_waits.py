@@ -1,0 +1,88 @@
+"""Lets the client of one stream wait for jobs and locks (services/coordination/waits.py).
+
+The call "Wait" begins a wait. So does a lock operation whose ticket has to queue behind others, which saves the client
+a call. The operation's argument `waits` is then the token that identifies the wait.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Final
+
+from raftkv.common.protocol.operations import OPERATIONS, Code, Result, Status, codes_where, decode_fields
+from raftkv.common.rpc.call import Call, at_end
+from raftkv.common.rpc.errors import RpcError
+from raftkv.core.state.machine import StateMachine
+from raftkv.server.api.native.client_stream import ClientStream
+from raftkv.server.api.native.context import ClientContext
+from raftkv.server.services.auth.callers import Caller
+from raftkv.server.services.coordination.waits import Waiter
+from raftkv.server.services.methods import Respond
+from raftkv.wire import raft_pb2 as wire
+
+LOCKS: Final = codes_where(lambda row: "waits" in row.layout.numbers)
+_BYTES_PER_QUEUE: Final = 256
+"""The bytes that a wait counts in the budget for each of its queues, since it has a place among the waiters of each."""
+
+
+class StreamWaits:
+    """The waits of one stream. A wait counts towards the budget for waiting requests, but not towards the pending
+    requests of the stream."""
+
+    def __init__(self, context: ClientContext, call: Call, stream: ClientStream) -> None:
+        self._server = context.server
+        self._budget = context.requests
+        self._account = call.account
+        self._stream = stream
+        self._waiters: dict[int, tuple[Waiter, int]] = {}
+        """Token -> the waiter and its part of the budget. Guarded by the replica's lock."""
+        stream.waits = self._waiters
+        at_end(call, lambda: self._server.backend.run_locked(lambda _: self._end([*self._waiters])))
+
+    def wait(self, request: wire.WaitRequest, caller: Caller, respond: Respond) -> None:
+        def begin(_: StateMachine) -> wire.WaitResponse:
+            self._end([*request.ended])
+            revision = self._begin(request.token, request.name, request.lease, request.is_shared) if request.name else 0
+            return wire.WaitResponse(revision=revision, min_lease_ttl=self._server.leases.min_ttl)
+
+        self._server.backend.read_as_leader(begin, respond)
+
+    def applied(self, batch: bytes, results: Sequence[Result]) -> None:
+        """Begin the waits of a batch. Call this with the replica's lock."""
+        behind = [at for at, result in enumerate(results) if result.status is Status.NOT_DONE and result.value]
+        operations = decode_fields(batch)[-1] if behind else []
+        for code, name, value, expected, _ in (operations[at] for at in behind if operations[at][0] in LOCKS):
+            lock = OPERATIONS[code].layout.decode(name, value, expected)
+            if (token := lock.waits) > 0:
+                try:
+                    if revision := self._begin(token, name, lock.lease, code == Code.LOCK_SHARED):
+                        self._notify(token, revision)
+                except RpcError:
+                    # The budget is exhausted. Wake the client, whose next call then gets the error.
+                    self._notify(token, 0)
+
+    def _begin(self, token: int, name: bytes, lease: int, is_shared: bool) -> int:
+        """Begin a wait, and return 0. If there is no need to wait, return the revision of a `Wakeup` instead."""
+        self._end([token])
+        machine = self._server.host.state
+        waiter = Waiter(name, lease, is_shared, partial(self._wake, token))
+        revision = self._server.waits.ask(machine, waiter, takes_turns=bool(token))
+        if token and not revision and not self._stream.is_over:
+            size = len(name) + _BYTES_PER_QUEUE * len(waiter.queues)
+            self._waiters[token] = waiter, self._budget.reserve(size, self._account)
+            self._server.waits.add(machine, waiter)
+        return revision
+
+    def _wake(self, token: int, revision: int) -> None:
+        self._budget.release(self._waiters.pop(token)[1], self._account)
+        self._notify(token, revision)
+
+    def _notify(self, token: int, revision: int) -> None:
+        self._stream.notify(wire.ClientReply(wakeups=[wire.Wakeup(token=token, revision=revision)]))
+
+    def _end(self, tokens: list[int]) -> None:
+        for token in tokens:
+            if found := self._waiters.pop(token, None):
+                self._budget.release(found[1], self._account)
+                self._server.waits.remove(found[0])

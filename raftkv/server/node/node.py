@@ -1,0 +1,329 @@
+"""Assembles one member of a cluster from its parts, and starts and stops them.
+
+The algorithm itself is in raftkv/core/raft. The parts give it threads, the network, a clock and a disk. Begin with
+rounds.py and host.py; docs/maintaining/architecture.md ("The parts of a node") lists the others.
+
+Shared state outside the replica has locks of its own, or is changed by single atomic operations. __init__.py lists all
+threads.
+
+An exception in any thread stops the whole node (`fail`), unless a call or a connection has caused it. Without one of
+its threads, or after a failed write to the disk, the node's responses could be wrong.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import os
+import random
+import time
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from raftkv.common.protocol.endpoints import split_list
+from raftkv.common.protocol.networks import parse_networks
+from raftkv.common.rpc.sockets.connecting import connect_from
+from raftkv.common.system import clock, timed_waits
+from raftkv.core.raft.stalls import WarningNote
+from raftkv.core.raft.types import Configuration
+from raftkv.core.replica.inputs import Input, LocalQuery, Wake
+from raftkv.core.replica.replica import Replica
+from raftkv.core.state.hooks import Hooks
+from raftkv.core.storage.interface import LogStorage
+from raftkv.server.api.listener import Listener
+from raftkv.server.api.peer_calls import PeerCalls
+from raftkv.server.config import NodeConfig
+from raftkv.server.node import start_and_stop
+from raftkv.server.node.apis import Apis
+from raftkv.server.node.checks_thread import ChecksThread
+from raftkv.server.node.founding import DEFAULT_START, Founding, StartMode
+from raftkv.server.node.host import MemberHost
+from raftkv.server.node.loading import DeferredHooks, recover
+from raftkv.server.node.member_addresses import MemberAddresses
+from raftkv.server.node.member_hosts import MemberHosts
+from raftkv.server.node.monitors.clock_steps import log_steps
+from raftkv.server.node.monitors.directory_monitor import DirectoryMonitor
+from raftkv.server.node.monitors.disk_monitor import DiskMonitor
+from raftkv.server.node.monitors.message_log import MessageLog
+from raftkv.server.node.monitors.monitor import Monitor
+from raftkv.server.node.monitors.own_name import OwnName
+from raftkv.server.node.outbox import Outbox, connector, wall_clocks
+from raftkv.server.node.ports import own_profile
+from raftkv.server.node.replica_lock import ReplicaLock
+from raftkv.server.node.rounds import Rounds, StoppedRounds
+from raftkv.server.node.settings import core_config, lowered_buffers, service_limits, snapshot_policy
+from raftkv.server.node.sizing.memory import memory_limit
+from raftkv.server.node.sizing.sizer import Fitting
+from raftkv.server.node.snapshot_thread import SnapshotThread
+from raftkv.server.node.ticks import Periodic, Ticks
+from raftkv.server.peers.registry import PeerRegistry
+from raftkv.server.peers.snapshot.protocol import IncomingSnapshot
+from raftkv.server.peers.snapshot.receiver import SnapshotReceiver
+from raftkv.server.peers.snapshot.sender import SnapshotSenders
+from raftkv.server.services.auth.strangers import Strangers
+from raftkv.server.services.host import BlockingCaller
+from raftkv.server.services.server import Server
+
+log = logging.getLogger("raftkv")
+
+Fail = Callable[[BaseException], None]
+
+STOP_GRACE: Final = 1.0
+"""When the node stops, calls in flight have this many seconds to succeed."""
+
+
+def _ignore(*_: object) -> None: ...
+
+
+def _log_note(note: str) -> None:
+    log.log(logging.WARNING if isinstance(note, WarningNote) else logging.INFO, note)
+
+
+class NodeRuntime:
+    """One member, running in this process from `start` to `stop`."""
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        storage: LogStorage,
+        listener: Listener,
+        fail: Fail,
+        progress: Callable[[int, int], None] = _ignore,
+        mode: StartMode = DEFAULT_START,
+        warn: Callable[[str], None] = log.warning,
+    ) -> None:
+        """Recover the state machine from `storage`; for `progress` and `warn` see `recover`. `listener` listens already
+        (`opening.listener_for`). `fail` gets an exception that has to stop the node; `fail` should not return."""
+        self._config = config
+        self._storage = storage
+        self._listener = listener
+        self._fail = fail
+        self._nonce = os.urandom(16)
+        self._file_system = storage.file_system()
+        self.lock: ReplicaLock[Input] = ReplicaLock(clock.now, fail)
+        hooks = DeferredHooks()
+        self.state = recover(storage, progress, hooks.for_machine(), warn)
+        self._build_replica()
+        if mode.is_new:
+            self._replica.raft.expect_no_leader(clock.now())
+        self._build_host(mode)
+        self._build_server(mode)
+        self._build_monitor()
+        self._build_rounds(hooks)
+
+    def _build_replica(self) -> None:
+        storage = self._storage
+        self._snapshot_thread = SnapshotThread(
+            storage, self.lock.submit, self._fail, must_hurry=lambda: self._fitting.must_hurry()
+        )
+        self._replica: Replica = Replica(
+            configuration=Configuration(frozenset(storage.identity.members), addresses=storage.identity.members),
+            me=storage.identity.member_id,
+            config=core_config(self._config, self._nonce, self.state.max_state_bytes),
+            storage=storage,
+            machine=self.state,
+            rng=random.Random(os.urandom(16)),
+            now=clock.now(),
+            send=_ignore,  # until `_build_rounds`
+            note=_log_note,
+            policy=snapshot_policy(self._config),
+            saver=self._snapshot_thread,
+            index_reached=lambda: self._checks.comparison.index_reached(),
+            state_replaced=lambda: self._checks.comparison.state_replaced(),
+            wall_clocks=lambda: wall_clocks(self.host),
+            cpu_time=time.thread_time,
+            expects_history=True,
+        )
+
+    def _build_host(self, mode: StartMode) -> None:
+        config = self._config
+        storage = self._storage
+        replica = self._replica
+        self._peers = peers = PeerRegistry(
+            storage,
+            replica.raft,
+            connect=connector(config, replica, self.lock, self._file_system, self._fail),
+            announce=_ignore,  # until `_build_server`
+            is_placed=mode.is_placed,
+            listens_apart=bool(config.listen),
+            tls=self._listener.member_tls,
+            transport=config.transport,
+        )
+        self._disk = DiskMonitor(
+            storage,
+            replica.status,
+            lambda: replica.raft.log.durable_index,
+            lambda: peers.membership,
+            2 * config.peer_timeout,
+        )
+        self.status = self._disk.status
+        self._founding = Founding(config, mode, storage, replica, peers, self.status, self.lock.delegate)
+        self.host: MemberHost = MemberHost(config, storage, replica, self.lock, peers, self._disk, self._founding)
+        self.member_addresses = MemberAddresses(lambda: peers.membership, self.status, mode.others)
+        self._member_hosts = MemberHosts(self.member_addresses, lambda: peers.membership, self.status, mode.others)
+
+    def _build_server(self, mode: StartMode) -> None:
+        config = self._config
+        storage = self._storage
+        listener = self._listener
+        host = self.host
+        headroom = self._replica.snapshots.headroom
+        incoming = IncomingSnapshot(partial(storage.begin_snapshot, at_disks_pace=True))
+        self._receiver = SnapshotReceiver(host, incoming, log.info, self._replica.snapshots, mode.can_restart)
+        self._snapshots = SnapshotSenders(host, config.peer_timeout, log.info, self._fail)
+        self._fitting: Fitting = Fitting(config, storage, self._replica, host, self._receiver, self._file_system)
+        limits = service_limits(config, memory_limit())
+        self._strangers = Strangers(
+            parse_networks(config.trusted_networks),
+            self._member_hosts,
+            needs_certificates=bool(config.tls_cert and config.tls_ca) and config.client_certs == "auto",
+            has_caught_up=lambda: self.status().has_caught_up,
+        )
+        self.server = Server(
+            host,
+            limits,
+            config.election_timeout,
+            listener.run_call,
+            listener.needs_proof,
+            own_profile(config),
+            listener.pending_handshakes,
+            lambda: self._fitting.limits.fitted,
+            # Spare memory counts only with the default limit: one that the operator has set may rely on swap space.
+            lambda: headroom.spare_memory if limits.default_state_bytes else math.inf,
+            self._strangers,
+        )
+        self._checks: ChecksThread = ChecksThread(self.server, self._replica, storage, config, self._fail)
+        self._peer_calls = PeerCalls(
+            self.server, config.peer_timeout, self._receiver, self._checks.respond, listener.needs_proof
+        )
+        self.apis = Apis(
+            config,
+            self.server,
+            listener,
+            self._peer_calls,
+            lambda: self._monitor.collect(),
+            lambda: self._monitor.reachability(),
+        )
+        self._peers.announce = self.apis.announce
+        self._directory = DirectoryMonitor(storage, self.lock.delegate, self._fail)
+
+    def _build_monitor(self) -> None:
+        self._monitor: Monitor = Monitor(
+            config=self._config,
+            now=clock.now,
+            storage=self._storage,
+            disk=self._disk,
+            fitting=self._fitting,
+            replica=self._replica,
+            checks=self._checks,
+            listener=self._listener,
+            server=self.server,
+            apis=self.apis,
+            peers=self._peers,
+            peer_calls=self._peer_calls,
+            snapshots=self._snapshots,
+            founding=self._founding,
+            strangers=self._strangers,
+        )
+        self.host.monitor = self._monitor
+
+    def _build_rounds(self, hooks: DeferredHooks) -> None:
+        server = self.server
+        message_log = MessageLog(clock.now())
+        outbox = Outbox(self.host, self._snapshots, self._peer_calls, message_log, self._monitor.recorder)
+        self._replica.send = outbox.send
+        self._rounds = Rounds(
+            config=self._config,
+            storage=self._storage,
+            replica=self._replica,
+            lock=self.lock,
+            peers=self._peers,
+            peer_calls=self._peer_calls,
+            snapshots=self._snapshots,
+            receiver=self._receiver,
+            founding=self._founding,
+            server=server,
+            monitor=self._monitor,
+            message_log=message_log,
+            run_in_background=self._listener.run_in_background,
+            nonce=self._nonce,
+        )
+        hooks.target = Hooks(
+            pause=self._rounds.heartbeat_during_apply,
+            before_compaction=server.applied,
+            auth_changed=self.apis.guard.check_open_calls,
+            session_observer=lambda: server.link,
+            clock_advanced=lambda before, after: log_steps(before, after, self.state.leases.deadlines.count > 0),
+        )
+        self.lock.attach(self._rounds)
+
+    def start(self) -> None:
+        """Begin to serve calls and to take part in the cluster."""
+        if line := lowered_buffers(self._config, self.server.limits, memory_limit()):
+            log.info(line)
+        if timed_waits.follow_wall_clock():
+            log.warning(
+                "runs on a Python whose timeouts follow the wall clock, so elections and expiry stop if that clock is "
+                "set back: use a Python with the module ctypes, or one that was built with sem_clockwait"
+            )
+        self._fitting.start(self.server.ticker, self._peer_calls)
+        self._snapshot_thread.start()
+        if self._replica.raft.configuration.voters == {self.host.member_id}:
+            # The only voter elects itself in its first round. A request before that would be forwarded to the node's
+            # advertised address, where it need not listen: launchers of etcd change only the port at which it listens.
+            self.lock.submit(Wake())
+        self._member_hosts.tick()
+        self.apis.start()
+        self.lock.start()
+        self.server.start()
+        self.server.directory.introduce([*self.host.membership.addresses.values(), *self._founding.mode.others])
+        self._founding.start()
+        identity = self._storage.identity
+        listens_at = split_list(self._config.listen) or [identity.address or identity.members[identity.member_id]]
+        own_name = OwnName(self._replica.raft, listens_at, self._listener.hosts)
+        parts: list[Periodic] = [self._fitting, self.apis, self._founding, self._monitor.recent, self.server]
+        parts += own_name, self._member_hosts
+        Ticks(
+            parts, self.server.ticker, self._storage, self._disk, self._replica, self._listener, self.lock.delegate
+        ).start()
+        self._checks.start()
+        self._directory.start()
+
+    def await_vote(self) -> None:
+        self._founding.await_vote(self.server)
+
+    def decline_leadership(self) -> None:
+        """From now on, do not take over from a leader that stops, since this node is about to stop too."""
+        self._peer_calls.is_stopping = True
+
+    def hand_over(self) -> bool:
+        return start_and_stop.hand_over(self._replica.raft, self._config, self._peers, self.lock.submit)
+
+    def responds(self, seconds: float) -> bool:
+        """Whether all threads that read connections respond, and the replica responds to a query. Takes at most
+        `seconds` to find out."""
+        caller = BlockingCaller()
+        self.lock.delegate(LocalQuery(lambda _: None, caller))
+        return self._listener.responds(seconds / 2) and caller.wait(seconds / 2) is not None
+
+    def stop(self, grace: float = STOP_GRACE) -> None:
+        """Stop for good. Calls in flight have `grace` seconds to succeed. After that, writes that are in the log get a
+        response with *unknown*, since they may still be committed. Other writes and all reads get "not the leader"."""
+        self.decline_leadership()
+        self._directory.close()
+        self._checks.close()
+        self._receiver.close()
+        self._snapshots.close()
+        self.apis.drain(grace)
+        self.lock.finish(lambda: StoppedRounds(self._replica))
+        self.server.ticker.stop()
+        self.apis.stop()
+        self.server.stop()
+        self._listener.stop()
+        self._snapshot_thread.stop()
+        self._founding.close()
+        self._disk.close()
+        self._peers.close()
+        connect_from(())
+        self._storage.close()

@@ -1,0 +1,60 @@
+"""Runs a node's periodic work in the thread *ticks*. That thread detects a hung disk, so it must never wait for one."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Protocol
+
+from raftkv.common.system import clock
+from raftkv.core.replica.inputs import Input, Paused
+from raftkv.core.replica.replica import Replica
+from raftkv.core.storage.interface import LogStorage
+from raftkv.server.api.listener import Listener
+from raftkv.server.node.monitors.disk_monitor import DiskMonitor
+from raftkv.server.services.ticker import TICK_S, Ticker
+
+
+class Periodic(Protocol):
+    """A part of the node with periodic work."""
+
+    def tick(self) -> None: ...
+
+    @property
+    def has_work(self) -> bool:
+        """Whether the part needs frequent ticks even while the member has no requests, entries or elections."""
+
+
+@dataclass(eq=False, repr=False)
+class Ticks:
+    parts: Sequence[Periodic]
+    ticker: Ticker
+    storage: LogStorage
+    disk: DiskMonitor
+    replica: Replica
+    listener: Listener
+    delegate: Callable[[Input], None]
+
+    def start(self) -> None:
+        threading.Thread(target=self._run, name="ticks", daemon=True).start()
+
+    def _run(self) -> None:
+        due_at = clock.now() + TICK_S
+        has_work = True
+        while self.ticker.sleep(TICK_S):
+            now = clock.now()
+            if (late := now - due_at) > self.replica.raft.config.heartbeat_interval:
+                self.delegate(Paused(late))
+            self.disk.tick(now)
+            if self.ticker.is_due(now, self._activity(), has_work or self.storage.current_write != 0):
+                for part in self.parts:
+                    part.tick()
+                has_work = any(part.has_work for part in self.parts)
+            due_at = clock.now() + TICK_S
+
+    def _activity(self) -> object:
+        """Return a value that changes with each request of a client, each entry and each election."""
+        raft = self.replica.raft
+        indexes = raft.log.last_index, self.replica.machine.applied_index
+        return self.listener.client_loop.woke_at, indexes, raft.current_term, raft.leader_id

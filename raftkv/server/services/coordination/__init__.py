@@ -1,0 +1,1 @@
+"""Serves locks, elections and work queues, and lets clients wait for them."""

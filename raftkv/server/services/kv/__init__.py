@@ -1,0 +1,1 @@
+"""Reads and writes keys, ranges and transactions, and manages their history and their space."""

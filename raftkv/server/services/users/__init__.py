@@ -1,0 +1,1 @@
+"""Manages users, roles and passwords. auth/ checks the callers."""

@@ -1,0 +1,34 @@
+// Work queues. The node counts their jobs (raftkv/server/services/coordination/queues.py), so the page reads none of their keys.
+"use strict";
+(() => {
+  const { element, setText, store } = raft;
+  const COUNTS = ["waiting", "running", "delayed", "failed"];
+  const table = store.makeTable("Queues", ["Name", "Waiting", "Running", "Delayed", "Failed", "Oldest", "Longest hold"]);
+  const advice = element("p", { class: "scale" });
+
+  /** The rows are made only if the names or the pauses change: a row that is drawn anew loses the selected text. */
+  const draw = (queues) => {
+    const shown = store.pageOf(table, queues);
+    const row = ({ name, is_paused }) => element("tr", {}, element("th", { scope: "row" }, store.short(atob(name)), is_paused ? " (paused)" : ""), [...COUNTS, "oldest", "hold"].map(() => element("td")));
+    raft.redraw(table.body, shown.map(({ name, is_paused }) => `${name} ${is_paused}`), () => shown.map(row));
+    shown.forEach((queue, n) => {
+      const [, ...cells] = table.body.rows[n].cells;
+      const age = queue.waiting ? store.duration(Math.floor(queue.oldest_age)) : "";
+      const [hold = ""] = queue.holds.map(({ process, held }) => `held for ${store.duration(Math.floor(held))} by ${process ? store.nameOf(atob(process)) : "an unknown process"}`);
+      [...COUNTS.map((count) => queue[count].toLocaleString()), age, hold].forEach((text, column) => setText(cells[column], text));
+      cells[COUNTS.indexOf("failed")].classList.toggle("failed", queue.failed > 0);
+    });
+    setText(advice, queues.some(({ failed }) => failed) ? "At the prompt, FAILED name lists the failed jobs, and RETRY name --all puts them back." : "");
+  };
+
+  const update = async () => {
+    const { queues } = await store.ask("queues.json");
+    setText(table.note, queues.length ? queues.length.toLocaleString() : `none with jobs${store.isLimited() ? ` that ${raft.user} may read` : ""}`);
+    draw(queues);
+  };
+
+  store.addPanel("Queues", element("div", { class: "queues" }, table.content, advice), update, () => {
+    setText(table.note, "");
+    draw([]);
+  });
+})();

@@ -1,0 +1,57 @@
+// Schedules. The node decides their states (raftkv/server/services/observation/schedules.py), so the page reads none of their keys.
+"use strict";
+(() => {
+  const { element, setText, redraw, store } = raft;
+  const table = store.makeTable("Schedules", ["Name", "When", "Process", "Last run", "Next run"]);
+  const advice = element("p", { class: "scale" });
+
+  const timeOf = (seconds) => `${new Date(1000 * seconds).toISOString().slice(0, 19).replace("T", " ")} UTC`;
+  const hasFailed = ({ last_run }) => ["failed", "lost"].includes(last_run?.outcome);
+
+  const whenOf = ({ kind, expression, timezone, interval }) => {
+    if (kind === "every") return `every ${interval} s`;
+    return `${kind === "beat" ? "Celery beat" : expression} (${timezone})`;
+  };
+
+  const lastRunOf = ({ state, last_run: run }) => {
+    if (!run) return state === "unknown" ? "unknown" : "none recorded";
+    const detail = run.task ? `, ${run.task}` : run.outcome === "lost" ? "" : ` after ${run.duration.toFixed(1)} s`;
+    return [`${run.outcome}${detail}, began ${timeOf(run.began)} on ${run.process}`, run.exception, run.message].filter(Boolean).join(": ");
+  };
+
+  const nextRunOf = ({ state, next_due, running_since }) => {
+    if (state === "unknown") return "unknown";
+    const due = !next_due ? "none" : `${state === "overdue" ? "overdue since" : "due"} ${timeOf(next_due)}`;
+    return running_since ? `${due}; running since ${timeOf(running_since)}` : due;
+  };
+
+  const processOf = ({ process }) => (process === null ? "none" : process ? store.nameOf(atob(process)) : "unknown");
+  const textsOf = (schedule) => [whenOf(schedule), processOf(schedule), lastRunOf(schedule), nextRunOf(schedule)];
+
+  /** The rows are made only if the names change: a row that is drawn anew loses the selected text. */
+  const draw = (schedules) => {
+    const shown = store.pageOf(table, schedules);
+    const row = (schedule) => element("tr", {}, element("th", { scope: "row" }, store.short(atob(schedule.name))), textsOf(schedule).map(() => element("td")));
+    redraw(table.body, shown.map(({ name }) => name), () => shown.map(row));
+    shown.forEach((schedule, n) => {
+      const [, ...cells] = table.body.rows[n].cells;
+      textsOf(schedule).forEach((text, column) => setText(cells[column], text));
+      const [, , lastRun, nextRun] = cells;
+      lastRun.classList.toggle("failed", hasFailed(schedule));
+      nextRun.classList.toggle("failed", schedule.state === "overdue");
+    });
+    const problems = schedules.filter((each) => hasFailed(each) || each.state === "overdue").length;
+    setText(advice, problems ? `Failed, lost or overdue: ${store.counted(problems, "schedule")}. At the prompt, DOCTOR says what to do.` : "");
+  };
+
+  const update = async () => {
+    const { schedules } = await store.ask("schedules.json");
+    setText(table.note, schedules.length ? schedules.length.toLocaleString() : `none${store.isLimited() ? ` that ${raft.user} may read` : ""}`);
+    draw(schedules);
+  };
+
+  store.addPanel("Schedules", element("div", { class: "schedules" }, table.content, advice), update, () => {
+    setText(table.note, "");
+    draw([]);
+  });
+})();

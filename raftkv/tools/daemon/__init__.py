@@ -1,0 +1,3 @@
+"""The program `raftkv-node`: its arguments, log, health checks and service manager. Begin with main.py."""
+
+import raftkv.tools.console.startup  # noqa: F401  first, to handle a missing package and Ctrl-C during the other imports

@@ -1,0 +1,30 @@
+"""The session of the static page, which calls it under Pyodide (page/static.js). It exchanges only text."""
+
+from __future__ import annotations
+
+import json
+
+from raftkv.tools.playground.actions import ActionError
+from raftkv.tools.playground.session import PlaygroundSession
+
+
+class BrowserSession:
+    def __init__(self) -> None:
+        self._session = PlaygroundSession()
+
+    def view(self, known: str) -> str:
+        return json.dumps(self._session.view(**json.loads(known)))
+
+    def link(self) -> str:
+        """Return the text of a link to the present moment; empty if the run is too long."""
+        try:
+            return self._session.link()
+        except ActionError:
+            return ""
+
+    def act(self, action: str) -> str:
+        try:
+            self._session.act(json.loads(action))
+        except ActionError as error:
+            return json.dumps({"error": str(error)})
+        return "{}"

@@ -1,0 +1,110 @@
+"""The commands EXPORT and IMPORT. export_lines.py has their format, and importing.py writes the keys."""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager
+from pathlib import Path
+
+from raftkv.client.arguments import range_of_prefix
+from raftkv.client.client import Client
+from raftkv.client.internal import run_on_store
+from raftkv.client.store import RemoteStore
+from raftkv.common.system.progress import counting
+from raftkv.common.system.text_file import NotText
+from raftkv.tools.console.streams import is_terminal
+from raftkv.tools.console.words import UsageError
+from raftkv.tools.shell.commands.export_lines import ExportedKey, encode_line, parse_lines
+from raftkv.tools.shell.commands.file_names import to_file_name
+from raftkv.tools.shell.commands.importing import BATCH_BYTES, Import
+from raftkv.tools.shell.commands.keys import read_pages
+from raftkv.tools.shell.commands.old_keys import OldKeyAt, from_backup, from_history, live_keys, restorable
+from raftkv.tools.shell.responses import JsonLines
+
+
+def export_keys(
+    client: Client, prefix: bytes = b"", revision: int | None = None, backup: Path | None = None, jobs: bool = False
+) -> Iterator[JsonLines]:
+    if backup is not None:
+        yield from _lines_of(restorable(_counted(from_backup(backup, prefix, revision)), jobs))
+    elif revision is not None:
+        yield from _lines_of(restorable(_counted(from_history(client, prefix, revision)), jobs))
+    elif jobs:
+        raise UsageError("--jobs needs --revision or --backup: a plain EXPORT has all keys")
+    else:
+        with _counting_keys() as progress:
+            yield from _export_current(client, prefix, progress)
+
+
+def _counting_keys() -> AbstractContextManager[Callable[[int], None]]:
+    """Show the progress, unless the exported lines appear on the terminal themselves."""
+    return counting("keys read", is_wanted=sys.stdout is not None and not is_terminal(sys.stdout))
+
+
+def _counted(keys: Iterable[OldKeyAt]) -> Iterator[OldKeyAt]:
+    with _counting_keys() as progress:
+        for count, key in enumerate(keys, 1):
+            yield key
+            progress(count)
+
+
+def _export_current(client: Client, prefix: bytes, progress: Callable[[int], None]) -> Iterator[JsonLines]:
+    # Lease -> the fields ttl and deadline of its keys, or None if the lease is gone.
+    expiries: dict[int, tuple[int | None, float | None] | None] = {0: (None, None)}
+    revision = count = 0
+    for page in read_pages(client, *range_of_prefix(prefix)):
+        revision = revision or page.revision
+        if leases := [*{entry.lease for entry in page if entry.lease not in expiries}]:
+            for lease, seconds in zip(leases, run_on_store(client, RemoteStore.times_to_live, leases), strict=True):
+                expiries[lease] = None if seconds is None else (max(seconds, 1), time.time() + seconds)
+        # A key's lease may be gone because the key was overwritten or deleted after the exported revision, although it
+        # had not expired. The history has the time to live of such keys.
+        unknown = [entry.key for entry in page if expiries[entry.lease] is None]
+        former = live_keys(client, unknown[0], unknown[-1], revision) if unknown else {}
+        keys = []
+        for entry in page:
+            if (expiry := expiries[entry.lease]) is not None:
+                keys.append(ExportedKey(entry.key, entry.value, entry.created_revision, *expiry))
+            elif entry.key in former:
+                keys.append(former[entry.key])
+        yield from _lines_of(keys)
+        count += len(page)
+        progress(count)
+
+
+def _lines_of(keys: Iterable[ExportedKey]) -> Iterator[JsonLines]:
+    lines = bytearray()
+    for each in keys:
+        lines += encode_line(each) + b"\n"
+        if len(lines) >= BATCH_BYTES:
+            yield JsonLines(lines[:-1])
+            lines.clear()
+    if lines:
+        yield JsonLines(lines[:-1])
+
+
+def import_keys(client: Client, path: bytes = b"", missing: bool = False) -> str:
+    """Check all lines, and then write the keys."""
+    name = to_file_name(path)
+    if os.path.isdir(os.path.expanduser(name)):
+        raise UsageError(f"{name} is a directory: name a file with the output of EXPORT")
+    try:
+        with counting("lines checked") as progress:
+            if name:
+                with open(os.path.expanduser(name), "rb") as file:
+                    keys = parse_lines(file, progress)
+            elif sys.stdin is None or is_terminal(sys.stdin):
+                raise UsageError("expected IMPORT path, or the lines of EXPORT on standard input")
+            else:
+                keys = parse_lines(sys.stdin.buffer, progress)
+    except OSError as error:
+        raise UsageError(f"{name or 'standard input'}: {error.strerror}") from None
+    except NotText as error:
+        raise UsageError(f"{name or 'standard input'} {error}") from None
+    if not keys:
+        return "OK: 0 keys, since the input is empty"
+    with counting(f"of {len(keys):,} keys done") as progress:
+        return Import(client, missing, len(keys), progress).run(keys)

@@ -1,0 +1,273 @@
+"""The commands QUEUES, JOBS, ENQUEUE, PAUSE, RESUME, CANCEL, FAILED, RETRY and DISCARD, for work queues."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable
+from contextlib import suppress
+from difflib import get_close_matches
+from itertools import chain
+from typing import Any, Final
+
+from raftkv.client.client import Client
+from raftkv.client.coordination.queues.cancellation import discard_failed, discard_jobs, in_groups
+from raftkv.client.coordination.queues.failure_records import JobFailure, decode_record, delete_records
+from raftkv.client.coordination.queues.job_status import JobStatus, list_jobs
+from raftkv.client.coordination.queues.retrying import FailedJob, in_ordered_groups, retry_group
+from raftkv.client.errors import Error, OutcomeUnknown
+from raftkv.client.internal import async_twin, partly_done, run_on_store
+from raftkv.client.keys.entries import Entry
+from raftkv.client.store import RemoteStore
+from raftkv.common.protocol.celery_jobs import original_id
+from raftkv.common.protocol.client_identity import show_process
+from raftkv.common.protocol.lock_keys import bounds
+from raftkv.common.protocol.queue_keys import FAILED, FAILURE_RECORDS, MAX_LISTED_JOBS, is_failed_job
+from raftkv.common.system.progress import counting
+from raftkv.tools.console.streams import is_terminal
+from raftkv.tools.console.words import UsageError, printable, shown
+from raftkv.tools.doctor.applications import read_queues, show_state
+from raftkv.tools.shell.commands.interventions import cancel_by_force
+from raftkv.tools.shell.commands.keys import scan_keys
+from raftkv.tools.shell.responses import FailedJobs, HeldJob, QueueRow, notify
+from raftkv.wire.raft_pb2 import Hold, QueuesResponse
+
+FAILED_SHOWN: Final = 100
+JOBS_SHOWN: Final = 100
+HOLDS_SHOWN: Final = 100
+_SIMILAR_SHOWN: Final = 5
+_RETRIED_AT_ONCE: Final = 200
+
+
+def queues(client: Client, name: bytes | None = None) -> list[QueueRow]:
+    if name is None:
+        return [_row(queue)._replace(holds=[]) for queue in read_queues(client)]
+    client.queue(name)  # checks the name
+    found = read_queues(client, name, HOLDS_SHOWN)
+    if not found:
+        _suggest_queues(client, name)
+    return [*map(_row, found or [QueuesResponse.Queue(name=name)])]
+
+
+def _suggest_queues(client: Client, name: bytes) -> None:
+    """Print the names of similar queues.
+
+    A misspelt name, or a part of a name such as Celery's name for its queue, would otherwise look like an idle queue.
+    """
+    given = printable(name)
+    names = [printable(each) for each in client.queues()]
+    letters = sorted(given)  # get_close_matches misses two swapped letters in a short name
+    similar = [each for each in names if given in each or sorted(each) == letters][:_SIMILAR_SHOWN]
+    similar = similar or get_close_matches(given, names, 1, 0.85)
+    if similar and given not in names:
+        notify(f"no queue with this name has jobs, but these have: {', '.join(similar)}")
+
+
+def _row(queue: QueuesResponse.Queue) -> QueueRow:
+    health = queue.health
+    holds = [*map(_held_job, health.holds)]
+    stats = queue.waiting, queue.running, queue.delayed, queue.failed, queue.oldest_age_ms / 1000
+    attempts = health.retried, health.most_attempts, health.most_attempted
+    longest = holds[0].held if holds else 0.0
+    return QueueRow(queue.name, *stats, longest, health.expired, *attempts, holds, health.reserved, queue.is_paused)
+
+
+def _held_job(hold: Hold) -> HeldJob:
+    return HeldJob(
+        id=hold.name,
+        attempts=hold.attempts,
+        holder=show_process(hold.process, hold.program),
+        held=hold.held_ms / 1000,
+        lease=f"{hold.lease:x}" if hold.lease else "",
+        token=hold.token,
+        state=show_state(hold),
+        task=hold.task.name,
+        task_id=hold.task.id,
+    )
+
+
+def first_jobs(client: Client, name: bytes, limit: int = JOBS_SHOWN) -> list[JobStatus]:
+    client.queue(name)  # checks the name
+    if limit > MAX_LISTED_JOBS:
+        raise UsageError(f"JOBS lists at most {MAX_LISTED_JOBS} jobs")
+    jobs = run_on_store(client, list_jobs, name, limit)
+    if not jobs:
+        with suppress(Error):  # a hint must not make the command fail
+            _suggest_queues(client, name)
+    return jobs
+
+
+def pause(client: Client, name: bytes) -> bool:
+    """Run PAUSE. If the queue is empty, this names similar ones, since a misspelt name would pause nothing."""
+    queue = client.queue(name)
+    with suppress(Error):
+        if not queue.count():
+            _suggest_queues(client, name)
+    return queue.pause()
+
+
+def resume(client: Client, name: bytes) -> bool:
+    """Run RESUME. If the queue is not paused, this names similar ones, since the intended queue would stay paused."""
+    if not (was_paused := client.queue(name).resume()):
+        with suppress(Error):
+            _suggest_queues(client, name)
+    return was_paused
+
+
+def priority(text: str) -> int:
+    try:
+        return int(text)
+    except ValueError:
+        raise ValueError(f"{shown(text)} is not a whole number") from None
+
+
+def enqueue(client: Client, name: bytes, value: bytes, **options: Any) -> bytes:
+    """Run ENQUEUE, and return the job's id. The value is stored as it is, since only the workers know the codec."""
+    return client.queue(name, (bytes, bytes)).put(value, **options).encode()
+
+
+def cancel(client: Client, name: bytes, id: bytes, force: bool = False) -> bool:
+    """Delete a job that no worker holds. With `force`, move any job to the failed jobs."""
+    if force:
+        return cancel_by_force(client, name, id)
+    return client.queue(name).cancel(id.decode(errors="surrogateescape"))
+
+
+def failed(client: Client, name: bytes, limit: int = FAILED_SHOWN) -> list[Entry]:
+    """Run FAILED, and return the failed jobs. The key of each entry is the id of a job."""
+    jobs = _failed_jobs(client, name, limit)
+    if not jobs:
+        with suppress(Error):  # a hint must not make the command fail
+            _suggest_queues(client, name)
+        return jobs
+    explained = FailedJobs(jobs)
+    try:
+        records = client.get_many([name + FAILURE_RECORDS + job.key for job in jobs])
+    except Error as error:
+        explained.failures = [None] * len(jobs)
+        reasons = [f"the record of its failure can't be read ({error.code})"] * len(jobs)
+    else:
+        pairs = zip(records, jobs, strict=True)
+        explained.failures = [decode_record(record, job.created_revision) for record, job in pairs]
+        reasons = [*map(_reason, explained.failures)]
+    # Print the reasons only at a terminal, since programs rely on exactly one line for each job.
+    explained.reasons = reasons if is_terminal(sys.stdout) else []
+    return explained
+
+
+def _reason(failure: JobFailure | None) -> str:
+    if failure is None:
+        return "no record of its failure: see the workers' logs"
+    exception = ": ".join(filter(None, (failure.exception, failure.message))) or "the handler has released it"
+    when = f"{failure.time:%Y-%m-%d %H:%M:%S} UTC"
+    return printable(f"failed at {when} in attempt {failure.attempts} on {failure.process}: {exception}".encode())
+
+
+def _failed_jobs(client: Client, name: bytes, limit: int) -> list[Entry]:
+    prefix, end = bounds(name + FAILED[:-1])
+    start, size = prefix, limit
+    jobs: list[Entry] = []
+    while True:
+        page = client.range(start, end, limit=size)
+        jobs += [job._replace(key=job.key.removeprefix(prefix)) for job in page if is_failed_job(name, job.key)]
+        if len(jobs) >= limit or len(page) < size:
+            return jobs[:limit]
+        start, size = page[-1].key + b"\0", FAILED_SHOWN
+
+
+def retry(client: Client, name: bytes, *given: bytes, all: bool = False) -> int:
+    """Run RETRY, and return how many jobs are back in the queue."""
+    if all == bool(given):
+        raise UsageError("expected RETRY name id ..., or RETRY name --all")
+    client.queue(name)  # checks the name
+    with counting("jobs retried") as progress:
+        jobs = _failed_revisions(client, name) if all else [(id, 0) for id in given]
+        count = 0
+        for first in range(0, len(jobs), _RETRIED_AT_ONCE):
+            outcomes = _retry_page(client, name, jobs[first : first + _RETRIED_AT_ONCE])
+            count += outcomes.count(True)
+            errors = [each for each in outcomes if isinstance(each, Error)]
+            if errors and (count or any(isinstance(each, OutcomeUnknown) for each in errors)):
+                consequence = f"at least {count} of {len(jobs)} jobs are back in the queue: run it again for the others"
+                raise partly_done(errors[0], consequence)
+            if errors:
+                raise errors[0]
+            progress(count)
+        return count
+
+
+def _retry_page(client: Client, name: bytes, jobs: list[tuple[bytes, int]]) -> list[bool | Error]:
+    """Retry jobs, and return the results and errors. Each job has its id, and the revision at which it has failed. If
+    these are 0, the jobs are retried one by one."""
+    queue = async_twin(client.queue(name))
+
+    async def retry_one(id: Any) -> bool | Error:
+        """The id stays bytes, since it need not be UTF-8."""
+        try:
+            if await queue.retry(id):
+                return True
+            original = original_id(name, id)  # a Celery task that has moved fails under its original id
+            return original is not None and original != id and await queue.retry(original.decode())
+        except Error as error:
+            return error
+
+    async def retry_together(store: RemoteStore, group: list[FailedJob]) -> list[bool | Error]:
+        try:
+            if not await retry_group(store, name, group):
+                return await store.gather(retry_one(job.id) for job in group)
+        except Error as error:
+            return [error]
+        moved.extend(job.id for job in group)
+        return [True] * len(group)
+
+    async def retry_groups(store: RemoteStore, groups: Iterable[list[FailedJob]]) -> list[bool | Error]:
+        outcomes = await store.gather(retry_together(store, group) for group in groups)
+        await store.gather(delete_records(store, name, ids) for ids in in_groups(moved))
+        return [*chain.from_iterable(outcomes)]
+
+    if not jobs[0][1]:
+        return run_on_store(client, RemoteStore.gather, (retry_one(id) for id, _ in jobs))
+    try:
+        values = client.get_many([name + FAILED + id for id, _ in jobs])
+    except Error as error:
+        return [error]
+    moved: list[bytes] = []
+    found = [FailedJob(*job, value) for job, value in zip(jobs, values, strict=True) if value is not None]
+    return run_on_store(client, retry_groups, in_ordered_groups(found))
+
+
+def _failed_revisions(client: Client, name: bytes) -> list[tuple[bytes, int]]:
+    """Return the id and the revision of each failed job, in the order in which they failed.
+
+    All ids are read before any job is retried, since a retried job may fail again.
+    """
+    jobs = sorted((job.mod_revision, job.key) for job in scan_keys(client, name + FAILED))
+    return [(key.removeprefix(name + FAILED), revision) for revision, key in jobs if is_failed_job(name, key)]
+
+
+def discard(client: Client, name: bytes, *given: bytes, all: bool = False) -> int:
+    """Run DISCARD, and return how many failed jobs were deleted."""
+    if all == bool(given):
+        raise UsageError("expected DISCARD name id ..., or DISCARD name --all")
+    client.queue(name)  # checks the name
+    if given:
+        return run_on_store(client, discard_jobs, name, given)
+    count = 0
+
+    def note_progress(so_far: int) -> None:
+        nonlocal count
+        count = so_far
+        progress(count)
+
+    with counting("jobs discarded") as progress:
+        try:
+            return run_on_store(client, discard_failed, name, note_progress)
+        except Error as error:
+            if not count:
+                raise
+            raise partly_done(error, f"at least {count} jobs are deleted: run it again for the others") from None
+
+
+def preview_discard(client: Client, name: bytes, *given: bytes, all: bool = False) -> str:
+    """Say what DISCARD --all would delete."""
+    count = client.queue(name).stats().failed if all and not given else 0
+    return f"this deletes all failed jobs of the queue '{printable(name)}' ({count})" if count else ""

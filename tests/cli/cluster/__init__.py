@@ -1,1 +1,0 @@
-"""Tests of raftkv/cli/cluster."""

@@ -1,3 +1,0 @@
-"""The tests of this folder use real nodes."""
-
-from tests.client.real_nodes import addresses, client, no_exchanges, nodes  # noqa: F401

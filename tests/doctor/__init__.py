@@ -1,1 +1,0 @@
-"""Tests of the checks of DOCTOR. tests/cli/test_doctor.py runs the command."""

@@ -1,0 +1,1 @@
+"""Drives the web pages in Chromium."""

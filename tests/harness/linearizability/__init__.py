@@ -1,0 +1,1 @@
+"""Checks that a history of calls is linearizable."""

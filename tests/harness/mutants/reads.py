@@ -1,0 +1,346 @@
+"""Mutants of reads and leases: a read must not return an old value."""
+
+from __future__ import annotations
+
+from tests.harness.mutants.mutant import Mutant, Patch
+
+_CORE = "core/raft/core.py"
+_LEASE = "core/raft/tracker/lease.py"
+_REPLICA = "core/replica/replica.py"
+_ELECTIONS = "core/raft/elections.py"
+_READS = "core/raft/reads.py"
+_REPLICATION = "core/raft/replication.py"
+_MEMBER = "core/raft/member.py"
+_RULES = (
+    "tests/modules/core/raft/test_leader_lease.py",
+    "tests/modules/core/raft/test_lease_promises.py",
+)
+_ROUNDS = (
+    "tests/modules/core/raft/tracker/test_lease.py",
+    "tests/modules/core/raft/test_reads.py",
+    "tests/modules/core/raft/test_replication.py",
+    "tests/modules/core/raft/test_dissertation_6_2.py",
+)
+
+READS = [
+    Mutant(
+        "a new leader serves reads before it has committed",
+        (
+            Patch(
+                _READS,
+                "release_reads",
+                (
+                    "if member.is_serving:\n"
+                    "    confirmed = leader.rounds.acknowledged_by_quorum(member.configuration.voters)\n"
+                    "    while leader.reads and leader.reads[0].round <= confirmed:\n"
+                    "        if max(leader.reads[0].index, leader.term_start_index) >"
+                ),
+                (
+                    "if leader.reads:\n"
+                    "    confirmed = leader.rounds.acknowledged_by_quorum(member.configuration.voters)\n"
+                    "    while leader.reads and leader.reads[0].round <= confirmed:\n"
+                    "        if leader.reads[0].index >"
+                ),
+            ),
+        ),
+        ("tests/modules/core/raft/test_dissertation_6_4.py",),
+        (10,),
+    ),
+    Mutant(
+        "a lease needs no commit in the leader's term",
+        (Patch(_READS, "renew_lease", "and member.is_serving", ""),),
+        _RULES,
+    ),
+    Mutant(
+        "a leader serves a read after replies that were requested before it",
+        (Patch(_READS, "accept_read", "leader.rounds.current + 1", "leader.rounds.current"),),
+        ("tests/modules/core/raft/test_dissertation_6_4.py",),
+    ),
+    Mutant(
+        "a leader serves a read without asking a majority",
+        (Patch(_READS, "accept_read", "round = 0 if under_lease else leader.rounds.current + 1", "round = 0"),),
+        ("tests/modules/core/raft/test_dissertation_6_4.py",),
+    ),
+    Mutant(
+        "a late reply acknowledges the current round",
+        (
+            Patch(
+                _LEASE,
+                "Rounds.acknowledge",
+                "self._acknowledged[voter] = round",
+                "self._acknowledged[voter] = self.current",
+            ),
+        ),
+        _ROUNDS,
+    ),
+    Mutant(
+        "a leader counts a reply of an earlier term",
+        (Patch(_CORE, "Raft._settle_term", "return False  # replies", "return True  # replies"),),
+        ("tests/modules/core/raft/test_paper_5_1.py",),
+        (2,),
+    ),
+    Mutant(
+        "a refusal of an earlier term acknowledges a round",
+        (
+            Patch(
+                _CORE,
+                "Raft._settle_term",
+                "replace(message.rejected(self.current_term), round=0)",
+                "message.rejected(self.current_term)",
+            ),
+        ),
+        (
+            "tests/modules/core/raft/test_replication.py",
+            "tests/modules/core/raft/test_dissertation_6_2.py",
+        ),
+    ),
+    Mutant(
+        "a read is served before its index is applied",
+        (
+            Patch(
+                _READS,
+                "release_reads",
+                "if max(leader.reads[0].index, leader.term_start_index) > applied_index:",
+                "if False:",
+            ),
+        ),
+        ("tests/modules/core/raft/test_dissertation_6_4.py", "tests/modules/core/raft/test_reads.py"),
+    ),
+    Mutant(
+        "a lock-free read ignores committed entries that are not applied",
+        (
+            Patch(
+                _REPLICA,
+                "Replica.read_under_lease",
+                "if self.machine.applied_index < raft.log.committed_index:",
+                "if False:",
+            ),
+        ),
+        ("tests/modules/core/raft/test_reads.py",),
+    ),
+    Mutant(
+        "a lease never ends",
+        (Patch(_LEASE, "LeaderLease.is_valid", "return now < self.until", "return True"),),
+        ("tests/modules/core/raft/tracker/test_lease.py",),
+        (3,),
+    ),
+    Mutant(
+        "a leader's lease begins with the reply, not the request",
+        (
+            Patch(
+                _READS, "renew_lease", "leader.rounds.quorum_round_began_at(voters) + duration", "member.now + duration"
+            ),
+        ),
+        _RULES,
+        (2,),
+    ),
+    Mutant(
+        "the leader adds the clock drift to its lease",
+        (Patch(_READS, "renew_lease", "* (1 - member.config.clock_drift)", "* (1 + member.config.clock_drift)"),),
+        _RULES,
+        (129,),
+    ),
+    Mutant(
+        "a follower does not add the clock drift to its promise",
+        (Patch(_LEASE, "Promises._end", "* (1 + self._clock_drift)", ""),),
+        ("tests/modules/core/raft/tracker/test_lease.py",),
+    ),
+    Mutant(
+        "the rest of a promise is rounded down in a vote",
+        (Patch(_LEASE, "Promises.remaining_ms", "math.ceil", "math.floor"),),
+        ("tests/modules/core/raft/tracker/test_lease.py",),
+    ),
+    Mutant(
+        "a new leader does not wait for an earlier lease",
+        (
+            Patch(
+                _ELECTIONS,
+                "_become_leader",
+                "serve_from = _end_of_promises(member, promised_until)",
+                "serve_from = member.now",
+            ),
+        ),
+        (
+            "tests/modules/core/raft/test_elections.py",
+            "tests/modules/core/raft/test_replication.py",
+        ),
+        (10,),
+    ),
+    Mutant(
+        "a new leader does not wait for its own promise",
+        (
+            Patch(
+                _ELECTIONS,
+                "_become_leader",
+                "member.id: member.promises.until(candidate.released)",
+                "member.id: member.now",
+            ),
+        ),
+        _RULES,
+    ),
+    Mutant(
+        "a new leader waits only for the shortest promise",
+        (Patch(_ELECTIONS, "_end_of_promises", "ends[quorum_size(voters) - 1]", "ends[0]"),),
+        _RULES,
+        (10,),
+    ),
+    Mutant(
+        "a follower that rejects entries promises no lease",
+        (
+            Patch(
+                _REPLICATION,
+                "handle_append_entries",
+                "_promise_lease(member, request)",
+                ("if member.log.holds(request.prev):\n    _promise_lease(member, request)"),
+            ),
+        ),
+        _RULES,
+    ),
+    Mutant(
+        "a new leader commits entries while it waits for an earlier lease",
+        (Patch(_REPLICATION, "commit_by_quorum", "member.now < leader.serve_from or ", ""),),
+        _RULES,
+        (10,),
+    ),
+    Mutant(
+        "a voter reports that it has promised nothing to other leaders",
+        (
+            Patch(
+                _ELECTIONS,
+                "reply_to_request",
+                "remaining_ms = member.promises.remaining_ms(member.now, request.released)",
+                "remaining_ms = 0",
+            ),
+        ),
+        _RULES,
+    ),
+    Mutant(
+        "a restart forgets the longest promise",
+        (Patch(_MEMBER, "Member.__init__", "if hard_state.longest_promise_ms:", "if False:"),),
+        (
+            "tests/modules/core/raft/test_elections.py",
+            "tests/modules/core/raft/test_replication.py",
+        ),
+        (408,),
+    ),
+    Mutant(
+        "the longest promise is not written to the disk",
+        (
+            Patch(
+                _REPLICATION,
+                "_promise_lease",
+                "member.hard_state = replace(member.hard_state, longest_promise_ms=duration_ms)",
+                "pass",
+            ),
+        ),
+        _RULES,
+    ),
+    Mutant(
+        "a later promise shortens an earlier one",
+        (Patch(_LEASE, "Promises.promise", "max(until, self._until.get(to, until))", "until"),),
+        ("tests/modules/core/raft/tracker/test_lease.py",),
+    ),
+    Mutant(
+        "a new promise ends those to other leaders",
+        (
+            Patch(
+                _LEASE,
+                "Promises.promise",
+                "[to for to, until in self._until.items() if until <= now]",
+                "list(self._until)",
+            ),
+        ),
+        ("tests/modules/core/raft/tracker/test_lease.py",),
+    ),
+    Mutant(
+        "the hard state contains the last promise, not the longest",
+        (
+            Patch(
+                _REPLICATION,
+                "_forget_longer_promise",
+                "member.promises.are_covered_by(duration_ms, member.now)",
+                "True",
+            ),
+        ),
+        _RULES,
+    ),
+    Mutant(
+        "a promise that was once long delays the member after each later restart",
+        (Patch(_REPLICATION, "_forget_longer_promise", "duration_ms < member.hard_state.longest_promise_ms", "False"),),
+        _RULES,
+    ),
+    Mutant(
+        "a member without leases gives no promises",
+        (Patch(_REPLICATION, "_promise_lease", "if duration_ms:", "if duration_ms and member.config.lease_duration:"),),
+        _RULES,
+    ),
+    Mutant(
+        "the lease stays valid after the leader has stepped down",
+        (Patch(_MEMBER, "Member.become_follower", "self.lease = None", "pass"),),
+        _RULES,
+        (3,),
+    ),
+    Mutant(
+        "a lock-free read checks the applied index after the lookup",
+        (
+            Patch(
+                _REPLICA,
+                "Replica.read_under_lease",
+                "if self.machine.applied_index < raft.log.committed_index:\n"
+                "    return None\n"
+                "found = self.machine.find_each(keys)",
+                "found = self.machine.find_each(keys)\n"
+                "if self.machine.applied_index < raft.log.committed_index:\n"
+                "    return None",
+            ),
+        ),
+        ("tests/modules/core/raft/test_reads.py",),
+    ),
+    Mutant(
+        "a lock-free read sees half a transaction",
+        (
+            Patch(
+                _REPLICA,
+                "Replica.read_under_lease",
+                "if self.machine.transaction_count != transaction_count:",
+                "if False:",
+            ),
+        ),
+        ("tests/modules/core/raft/test_reads.py",),
+    ),
+    Mutant(
+        "a lock-free read does not check the lease again after the lookup",
+        (
+            Patch(
+                _REPLICA,
+                "Replica.read_under_lease",
+                (
+                    "if lease_afterwards is None or lease_afterwards.term != lease.term or "
+                    "clock() >= lease_afterwards.until:"
+                ),
+                "if False:",
+            ),
+        ),
+        ("tests/modules/core/raft/test_reads.py",),
+    ),
+    Mutant(
+        "a lock-free read accepts the lease of a later term",
+        (Patch(_REPLICA, "Replica.read_under_lease", "or lease_afterwards.term != lease.term", ""),),
+        ("tests/modules/core/raft/test_reads.py",),
+    ),
+    Mutant(
+        "a lock-free read does not check the time again after the lookup",
+        (
+            Patch(
+                _REPLICA,
+                "Replica.read_under_lease",
+                (
+                    "if lease_afterwards is None or lease_afterwards.term != lease.term or "
+                    "clock() >= lease_afterwards.until:"
+                ),
+                "if lease_afterwards is None or lease_afterwards.term != lease.term:",
+            ),
+        ),
+        ("tests/modules/core/raft/test_reads.py",),
+    ),
+]

@@ -1,0 +1,1 @@
+"""Builds networks with faults from Linux's namespaces."""

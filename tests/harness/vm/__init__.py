@@ -1,0 +1,1 @@
+"""Boots a small virtual machine, and puts load on the nodes in it."""

@@ -1,0 +1,1 @@
+"""The tests of the source, in the same folders as in raftkv/."""

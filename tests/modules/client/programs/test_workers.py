@@ -1,0 +1,212 @@
+"""The programs of docs/programming/queues.md and schedules.md, run with the commands on these pages."""
+
+import re
+import runpy
+import shlex
+import signal
+import subprocess
+import sys
+import threading
+import time
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection
+
+import pytest
+
+from tests.modules.client.programs.test_web_servers import environment, serving
+from tests.support.long_tests import slow_test
+from tests.support.pages import write_programs
+from tests.support.processes import ROOT, wait_until
+
+PAGE = ROOT / "docs/programming/queues.md"
+GUNICORN, WORKER = "".join(re.findall(r"^```sh\n(.*?)^```", PAGE.read_text(), re.M | re.S)).splitlines()
+
+
+@pytest.fixture
+def place(tmp_path, addresses):
+    write_programs(PAGE, tmp_path)
+    return {"cwd": tmp_path, "env": environment(tmp_path, addresses)}
+
+
+@pytest.fixture
+def start(place):
+    """Starts a command, and returns its process and a function that reads its output."""
+    with ExitStack() as stack:
+
+        def start(command, name):
+            words = [sys.executable if word == "python" else word for word in shlex.split(command)]
+            output = stack.enter_context((place["cwd"] / name).open("w"))
+            process = stack.enter_context(subprocess.Popen(words, **place, stdout=output, stderr=output))
+            stack.callback(process.kill)
+            return process, (place["cwd"] / name).read_text
+
+        yield start
+
+
+def post(port, path, body):
+    with closing(HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
+        connection.request("POST", path, body)
+        return connection.getresponse().status
+
+
+@slow_test
+def test_service_limits_the_rate_does_its_jobs_and_stops_in_order(place, start, client):
+    worker, output = start(WORKER, "worker")
+    with serving(GUNICORN, place) as port:
+        statuses = []
+        wait_until(lambda: statuses.append(post(port, "/mail/ann", "hello")) or 429 in statuses, "the limit", 60)
+    assert statuses[:5] == [202] * 5
+    expected = ["reported", *["sent hello"] * statuses.count(202)]
+    wait_until(lambda: sorted(output().splitlines()) == expected, "all is done", 60)
+    worker.terminate()
+    assert worker.wait(30) == 0
+    assert (client.keys("mails/"), client.keys("report/")) == ([], [b"report/.schedule", b"report/tick"])
+
+
+@slow_test
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
+def test_scheduler_that_ends_just_before_the_due_time_loses_no_run(place, start, client, number):
+    write_programs(ROOT / "docs/programming/schedules.md", place["cwd"])
+    program = place["cwd"] / "scheduler.py"
+    due = int(time.time()) + 10
+    name = f"report-{number}"
+    expression = time.strftime("%S %M * * * *", time.gmtime(due))
+    program.write_text(program.read_text().replace("0 3 * * *", expression).replace('"report"', repr(name)))
+    first, first_output = start("python scheduler.py", "first")
+    wait_until(lambda: client.exists(f"{name}/.start/tick"), "the first one leads", 60)
+    second, second_output = start("python scheduler.py", "second")
+    wait_until(lambda: time.time() > due - 1, "the run is almost due", 60)
+    first.send_signal(number)
+    wait_until(lambda: "reported" in first_output() + second_output(), "the run", 60)
+    second.terminate()
+    assert (first.wait(60), second.wait(60)) == (0 if number == signal.SIGTERM else -number, 0)
+    assert first_output() + second_output() == "reported\n"
+
+
+@slow_test
+def test_management_command_of_django_runs_its_schedule_until_sigterm(place, start, client):
+    commands = place["cwd"] / "shop/management/commands"
+    commands.mkdir(parents=True)
+    write_programs(ROOT / "docs/programming/schedules.md", place["cwd"])
+    source = (place["cwd"] / "run_schedules.py").read_text()
+    (commands / "run_schedules.py").write_text(source.replace("@daily", "* * * * * *"))
+    (commands / "clearsessions.py").write_text(
+        "from django.core.management import BaseCommand\n"
+        "class Command(BaseCommand):\n"
+        "    def handle(self, **options): print('cleared', flush=True)\n"
+    )
+    (place["cwd"] / "settings.py").write_text("INSTALLED_APPS = ['shop']")
+    process, output = start("python -m django run_schedules --settings settings", "django")
+    wait_until(lambda: output().count("cleared") > 1, "two runs", 60)
+    process.terminate()
+    assert process.wait(60) == 0
+    assert set(output().splitlines()) == {"cleared"}
+    assert client.exists("clear-sessions/.start/tick")
+
+
+def adapt(program, *replacements):
+    source = program.read_text()
+    for old, new in replacements:
+        assert old in source
+        source = source.replace(old, new)
+    program.write_text(source)
+
+
+@slow_test
+def test_asynchronous_worker_limits_its_jobs_runs_its_schedule_and_stops_in_order(place, start, client):
+    hang = "async def fetch(url):\n", "async def fetch(url):\n    await asyncio.sleep(600 * (url == 'slow'))\n"
+    adapt(place["cwd"] / "async_worker.py", hang, ("0 3 * * *", "* * * * * *"), (", 30)", ", 1)"), ("=5", "=1"))
+    pages = client.queue("pages")
+    slow, _ = pages.put("slow"), pages.put("fast")
+    worker, output = start("python async_worker.py", "worker")
+    wait_until(lambda: "fetched fast" in output() and "cleaned up" in output() and pages.failure(slow), "all", 60)
+    assert pages.failure(slow).exception.endswith("TimeoutError")
+    worker.terminate()
+    assert worker.wait(60) == 0
+    assert client.schedules("clean-pages")[0].process is None
+
+
+@slow_test
+def test_job_fails_at_its_time_limit_and_the_worker_goes_on(place, start, client):
+    adapt(place["cwd"] / "convert_worker.py", ("timeout=60", "timeout=1"), ("=3", "=1"))
+    (place["cwd"] / "convert.py").write_text("import time; time.sleep(600)")
+    videos = client.queue("videos")
+    ids = videos.put("a"), videos.put("b")
+    start("python convert_worker.py", "worker")
+    wait_until(lambda: all(map(videos.failure, ids)), "both jobs have failed", 60)
+    assert videos.failure(ids[0]).exception == "subprocess.TimeoutExpired"
+
+
+def test_result_of_a_job_is_found_by_its_id(place, client):
+    def handle(job):
+        stop.set()
+        program["add_up"](client, job)
+
+    # Under any other name, Python 3.15 warns when it formats a traceback through this file.
+    program = runpy.run_path(str(place["cwd"] / "sums.py"), run_name="__main__")
+    sums = client.queue("sums", max_attempts=1)
+    for value, expected in ([], ("done", 0)), (7, ("failed", "'int' object is not iterable")):
+        id = sums.put(value)
+        assert program["status"](client, id) == ("waiting", None)
+        sums.work(handle, stop=(stop := threading.Event()))
+        assert program["status"](client, id) == expected
+    assert program["status"](client, "other") == ("unknown", None)
+
+
+def test_job_that_failed_without_a_message_or_a_record_is_reported_as_failed(place, client):
+    def time_out(job):
+        stop.set()
+        raise TimeoutError
+
+    status = runpy.run_path(str(place["cwd"] / "sums.py"))["status"]
+    sums = client.queue("sums", max_attempts=1)
+    id = sums.put([])
+    sums.work(time_out, stop=(stop := threading.Event()))
+    assert status(client, id) == ("failed", "TimeoutError")
+
+    id = sums.put([])
+    sums.take().release()
+    assert status(client, id) == ("failed", None)
+
+
+@slow_test
+def test_extra_run_and_scheduled_run_wait_for_the_same_lock(place, start, client):
+    write_programs(ROOT / "docs/programming/schedules.md", place["cwd"])
+    adapt(place["cwd"] / "billing.py", ("@daily", "* * * * * *"))
+    with client.lock("billing/run"):
+        _, scheduled = start("python billing.py", "scheduled")
+        process, extra = start("python billing.py now", "extra")
+        wait_until(lambda: len(client.keys("billing/run/")) == 3, "both wait", 60)
+        assert "billed" not in scheduled() + extra()
+    assert (process.wait(60), extra()) == (0, "billed\n")
+    wait_until(lambda: "billed" in scheduled(), "the scheduled run", 60)
+
+
+CALLS_THAT_OVERLAP = """
+import os, time
+from raftkv import Client
+
+client = Client(os.environ["RAFTKV_URL"])
+
+def send(mail):
+    running = client.incr("limited/running")
+    time.sleep(0.1)  # the service's time for a call
+    client.incr("limited/running", -1)
+    print(running, time.monotonic(), flush=True)
+"""
+
+
+@slow_test
+def test_workers_keep_to_the_limits_of_concurrency_and_rate_together(place, start, client, addresses):
+    place["env"]["RAFTKV_URL"] = f"raftkv://{addresses[0]}"
+    place["env"]["RAFTKV_ADDRESSES"] = "not an address"  # the page asks only for the URL
+    (place["cwd"] / "tasks.py").write_text(CALLS_THAT_OVERLAP)
+    outputs = [start("python limited_worker.py", f"worker-{number}")[1] for number in range(4)]
+    mails, began = client.queue("mails"), time.monotonic()
+    client.transaction(then=[mails.putting(number) for number in range(26)])
+    wait_until(lambda: not mails.count(), "all mails are sent", 90)
+    calls = [line.split() for output in outputs for line in output().splitlines()]
+    assert len(calls) == 26
+    assert max(int(running) for running, _ in calls) <= 2
+    ends = sorted(float(end) for _, end in calls)
+    assert ends[-1] - began >= 5

@@ -1,0 +1,109 @@
+"""Large requests take turns. tests/modules/server/node/test_clients_of_small_node.py tries this with a node."""
+
+import random
+from concurrent.futures import ThreadPoolExecutor
+
+import grpc
+
+from raftkv.common.rpc.connection import RpcMethod
+from raftkv.common.rpc.counting.limits import GateTicket, Loan, RequestGate
+from raftkv.common.rpc.messages import HEAD_BYTES
+from raftkv.common.rpc.server import RpcServer
+from tests.support.processes import wait_until
+
+
+class Gate:
+    def __init__(self):
+        self.gate = RequestGate(limit=100, window=10, queue_limit=lambda: 200, submit=lambda start: start())
+        self.started = []
+
+    def enter(self, name, size, is_complete=False):
+        ticket = GateTicket(size, size if is_complete else 10, is_complete, lambda: self.started.append(name))
+        if not self.gate.enter(ticket):
+            return None
+        self.started += [name] * ticket.is_admitted_at_once
+        return ticket
+
+
+def test_two_requests_of_any_size_are_admitted_and_the_others_follow_in_order():
+    gate = Gate()
+    first, _, _, _ = (gate.enter(name, size) for name, size in zip("abcd", (1000, 1000, 1000, 1), strict=True))
+    assert gate.started == ["a", "b"]
+    gate.gate.leave(first)
+    gate.gate.leave(first)
+    assert gate.started == ["a", "b", "c"]
+
+
+def test_complete_requests_do_not_wait_for_arriving_ones_but_hold_them_back():
+    gate = Gate()
+    arriving = [gate.enter("arriving", 1000) for _ in range(2)]
+    complete = [gate.enter("complete", 90, is_complete=True) for _ in range(5)]
+    assert gate.started == ["arriving"] * 2 + ["complete"] * 2
+    assert [ticket is not None for ticket in complete] == [True] * 4 + [False]
+    for ticket in arriving:
+        gate.gate.leave(ticket)
+    gate.enter("later", 20)
+    gate.gate.leave(complete[0])
+    assert gate.started[4:] == ["complete"]
+    gate.gate.leave(complete[1])
+    assert gate.started[4:] == ["complete", "complete", "later"]
+
+
+def test_loans_share_an_allowance_and_shrink_only_by_what_has_arrived():
+    gate = Gate().gate
+    first, second = Loan(), Loan()
+    assert [gate.resize(first, size, now=0) for size in (10, 30, 90)] == [20, 60, 20]
+    assert gate.resize(second, 1000, now=0) == 50
+    assert gate.resize(first, 1000, now=0) == -25
+    assert gate.resize(first, 5, now=60) == -5  # it has been silent
+    gate.repay(first)
+    assert gate.resize(second, 1000, now=0) == 50
+
+
+def test_slow_streams_leave_the_allowance_to_a_busy_one():
+    window = 64 << 10
+    gate = RequestGate(4 << 20, window, lambda: 0, lambda start: start())
+    slow, busy = [Loan() for _ in range(50)], Loan()
+    for minute in range(1, 61):
+        for loan in slow:
+            gate.resize(loan, (window + loan.size) // 2, now=60 * minute)
+    for round_trip in range(10):
+        gate.resize(busy, window + busy.size, now=3600 + 0.06 * round_trip)
+    assert busy.size > 3 << 20
+
+
+def test_streams_whose_receivers_hold_requests_of_mixed_sizes_all_finish():
+    class Holding:
+        def __init__(self, call):
+            self.call = call
+
+        def received(self, data):
+            self.call.hold(len(data) + HEAD_BYTES)
+            later.submit(self.respond, len(data))
+
+        def respond(self, size):
+            self.call.release(size + HEAD_BYTES)
+            self.call.send(b"%d" % size)
+
+        def closed(self):
+            later.submit(self.call.finish)
+
+    seed = random.randrange(1 << 32)
+    print("seed", seed)
+    choose = random.Random(seed).choice
+    bugs = []
+    gate = RequestGate(1 << 20, 1 << 16, lambda: 1 << 20, lambda work: server.default_loop.submit(work))
+    method = lambda _: RpcMethod(Holding, server.default_loop)  # noqa: E731
+    server = RpcServer(method, bugs.append, bugs.append, 8 << 20, 100, 100, run_queued=lambda: None, gate=gate)
+    address = f"127.0.0.1:{server.listen('127.0.0.1:0')}"
+    server.start()
+    sizes = [[choose([0, 9, 30_000, 65_531, 65_532, 70_000, 400_000]) for _ in range(30)] for _ in range(10)]
+    try:
+        with ThreadPoolExecutor(1) as later, grpc.insecure_channel(address) as channel:
+            calls = [channel.stream_stream("/Test/Holding")(map(bytes, each), 60) for each in sizes]
+            assert [[*map(int, call)] for call in calls] == sizes
+        wait_until(lambda: server.usage()["arriving_bytes"][0] == gate.usage()[0] == 0, "nothing is counted any more")
+    finally:
+        server.go_away()
+        server.close()
+    assert not bugs

@@ -1,0 +1,1 @@
+"""Tests of raftkv/core/state/coordination and of state/operations.py, which calls it."""

@@ -1,0 +1,128 @@
+"""The metrics of queues."""
+
+import re
+from types import SimpleNamespace
+from urllib.request import urlopen
+from weakref import WeakSet
+
+import pytest
+
+from raftkv.common.protocol.operations import Code, Operation
+from raftkv.common.protocol.queue_keys import JOBS, TAKEN
+from raftkv.core.state.coordination.job_times import EMPTIED_MS, LONG_LIVED_MS
+from raftkv.server.api.http.exposition import values
+from raftkv.server.api.http.queue_metrics import BACKLOG_JOBS, QueueReading, of_queues, read_queues
+from raftkv.testing import RaftCluster
+from raftkv.wire import raft_pb2 as wire
+from tests.support.processes import free_addresses
+from tests.support.workers import Workplace
+
+
+def scrape(address):
+    with urlopen(f"http://{address}/metrics") as response:
+        return response.read().decode()
+
+
+def test_queues_beyond_the_limit_count_as_one():
+    queues = [
+        wire.QueuesResponse.Queue(name=b"q%d" % n, waiting=n, health={"overdue_ms": 6000 // n}) for n in (1, 2, 3)
+    ]
+    readings = [QueueReading(queue, since_ms=0) for queue in queues]
+    assert {name: value for name, value in values(of_queues(readings, 1)).items() if value} == {
+        'raftkv_queue_jobs{queue="q3",state="waiting"}': 3,
+        'raftkv_queue_jobs{queue="(others)",state="waiting"}': 3,
+        'raftkv_queue_oldest_age_seconds{queue="q3"}': 2,
+        'raftkv_queue_oldest_age_seconds{queue="(others)"}': 6,
+    }
+
+
+def waiting(machine, named=50):
+    """Label -> waiting jobs, as a leader with this state reports them."""
+    host = SimpleNamespace(status=lambda: SimpleNamespace(serving=True, log_time_ms=machine.time_ms))
+    readings = [*read_queues(SimpleNamespace(host=host, read_locally=lambda read: read(machine)))]
+    return {key.split('"')[1]: count for key, count in values(of_queues(readings, named)).items() if "waiting" in key}
+
+
+def put(machine, name, count=1):
+    for id in range(count):
+        machine.do(Code.PUT_JOB, b"", b"%d" % id, name=name)
+
+
+def remove(machine, name, count=1):
+    for id in range(count):
+        assert machine.take(1, name=name)
+        for part in JOBS, TAKEN:
+            machine.run(Operation(Code.DELETE, name + part + b"%d" % id))
+
+
+def test_reply_queues_add_no_series_and_displace_no_queue_that_is_used_again():
+    machine = Workplace(version=10)
+    for expected in {}, {"orders": 0}:
+        put(machine, b"orders")
+        remove(machine, b"orders")
+        for number in range(1100):
+            put(machine, name := b"replies/%d-%d" % (machine.time_ms, number))
+            assert waiting(machine) == {"(others)": 1, **expected}
+            remove(machine, name)
+        machine.time_ms += LONG_LIVED_MS
+    assert waiting(machine) == {"(others)": 0, "orders": 0}
+    machine.time_ms += EMPTIED_MS
+    assert waiting(machine) == {"(others)": 0}
+    put(machine, b"orders")
+    assert waiting(machine) == {"(others)": 0, "orders": 1}
+
+
+@pytest.mark.parametrize(("jobs", "age_ms"), [(1, LONG_LIVED_MS), (BACKLOG_JOBS, 0)])
+def test_queue_with_an_old_job_or_a_backlog_is_named_and_keeps_its_label(jobs, age_ms):
+    machine = Workplace(version=10)
+    put(machine, b"orders", jobs)
+    machine.time_ms += age_ms
+    assert waiting(machine) == {"(others)": 0, "orders": jobs}
+    remove(machine, b"orders", jobs)
+    machine.time_ms += 1
+    put(machine, b"abandoned reply")
+    machine.time_ms += LONG_LIVED_MS
+    assert waiting(machine, named=1) == {"(others)": 1, "orders": 0}
+
+
+@pytest.mark.builtin_transport
+@pytest.mark.parametrize(("users", "name"), [(None, "mail"), ({"root": "secret"}, "(others)")])
+def test_with_users_only_the_monitoring_port_names_the_queues(users, name):
+    [monitoring] = free_addresses(1)
+    with RaftCluster(1, users=users, settings={"MONITORING_LISTEN": monitoring}) as cluster:
+        queue = cluster.client().queue("mail")
+        for delay in 0, 0, 600:
+            queue.put("x", delay=delay)
+        assert f'raftkv_queue_jobs{{queue="{name}",state="waiting"}} 2\n' in scrape(cluster.addresses[0])
+        assert 'raftkv_queue_jobs{queue="mail",state="delayed"} 1\n' in scrape(monitoring)
+
+
+def test_paused_queue_has_a_label_at_once_and_no_overdue_job():
+    with RaftCluster(1) as cluster:
+        client = cluster.client()
+        client.queue("mail").put("x")
+        for name in "mail", "empty":
+            client.queue(name).pause()
+        page = scrape(cluster.addresses[0])
+    for line in 'paused{queue="mail"} 1', 'paused{queue="empty"} 1', 'oldest_age_seconds{queue="mail"} 0':
+        assert re.search(rf"^raftkv_queue_{re.escape(line)}(\.0)?$", page, re.MULTILINE)
+
+
+def test_scrape_keeps_only_the_queues_that_it_may_name():
+    class Queue:  # a message can't be weakly referenced
+        def __init__(self, number):
+            self.message = wire.QueuesResponse.Queue(name=b"q%d" % number, waiting=number)
+
+        def __getattr__(self, name):
+            return getattr(self.message, name)
+
+    alive = WeakSet()
+
+    def readings():
+        for number in range(5000):
+            assert len(alive) <= 3  # those that may be named, and the last one
+            alive.add(queue := Queue(number))
+            yield QueueReading(queue, since_ms=0)
+
+    found = values(of_queues(readings(), 2))
+    assert [count for key, count in found.items() if "waiting" in key] == [sum(range(4998)), 4999, 4998]

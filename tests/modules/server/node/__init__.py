@@ -1,0 +1,1 @@
+"""Tests of raftkv/server/node, and of whole nodes in one process."""

@@ -1,0 +1,162 @@
+"""Reads and writes through the backend."""
+
+import time
+from types import SimpleNamespace
+
+from raftkv.common.protocol.operations import Code, Operation, Result, Status, decode_batch
+from raftkv.core.replica.inputs import Applied, NotLeader, Served
+from raftkv.server.services import failures
+from raftkv.server.services.requests.proposer import Backend
+from tests.support.compiled import plain_only
+
+
+@plain_only
+def test_bug_in_a_read_fails_that_call_alone():
+    """An exception in the replica's round would stop the node, and the client would go on to the next one."""
+    host = SimpleNamespace(is_leader=True, enqueue=lambda item: item.caller.respond(Served(item.read(None))))
+    backend = Backend(host, link=None, timeout=10.0)
+    outcomes = []
+    for serializable in (True, False):
+        backend.read(lambda machine: machine.missing, None, outcomes.append, serializable)
+    backend.read_as_leader(lambda machine: machine.missing, outcomes.append)
+    assert outcomes == [failures.INTERNAL] * 3
+
+
+@plain_only
+def test_follower_reads_only_when_it_has_applied_the_read_index():
+    queries, asked = [], []
+    host = SimpleNamespace(is_leader=False, submit=queries.append, is_batching=lambda: True)
+    Backend(host, SimpleNamespace(read_index=lambda done, _: asked.append(done)), 10.0).read(
+        lambda _: None, None, lambda _: None
+    )
+    assert not queries
+    asked[0](17)
+    assert [query.index for query in queries] == [17]
+
+
+class Leader:
+    """A host that leads, until it does not any more."""
+
+    def __init__(self):
+        self.is_leader = self.etcd_api_enabled = True
+        self.term = 1
+        self.lacks_majority = False
+        self.writes = []
+        self.enqueue = self.writes.append
+
+    def is_batching(self):
+        return True
+
+    def refuses_writes(self):
+        return self.lacks_majority
+
+
+class Forwarded:
+    def __init__(self):
+        self.keys = []
+        self.done = []
+
+    def write(self, operation, done, auth_revision, call):
+        self.keys.append(operation.key)
+        self.done.append(done)
+
+    def flush(self): ...
+
+
+def keys_of(writes):
+    return [[operation.key for operation in decode_batch(write.proposal.payload).operations] for write in writes]
+
+
+def put(key, value=b""):
+    return Operation(Code.PUT, key, value)
+
+
+def test_writes_that_arrive_together_share_an_entry():
+    host, outcomes = Leader(), []
+    backend = Backend(host, Forwarded(), 10.0, max_batch_bytes=2000)
+    for key, size in ((b"a", 1), (b"b", 1), (b"c", 3000), (b"d", 1), (b"e", 997), (b"f", 2)):
+        backend.write(put(key, bytes(size)), 0, lambda outcome, key=key: outcomes.append((key, outcome)))
+    assert not host.writes
+    backend.flush()
+    assert keys_of(host.writes) == [[b"a", b"b"], [b"c"], [b"d", b"e"], [b"f"]]
+    host.writes[0].caller.respond(Applied([Result(Status.DONE, 1), Result(Status.DONE, 2)]))
+    assert outcomes == [(b"a", Result(Status.DONE, 1)), (b"b", Result(Status.DONE, 2))]
+
+
+def test_follower_acknowledges_no_write_once_no_majority_can_store_it():
+    host, link, outcomes = Leader(), Forwarded(), []
+    host.is_leader = False
+    backend = Backend(host, link, 10.0)
+    backend.write(put(b"in flight"), 0, outcomes.append)
+    backend.flush()
+    host.lacks_majority = True
+    link.done[0](Result(Status.DONE, 1))
+    backend.write(put(b"later"), 0, outcomes.append)
+    backend.flush()
+    assert link.keys == [b"in flight"]
+    assert outcomes == [failures.TIMED_OUT, failures.NOT_STORABLE]
+
+
+def test_large_write_gets_more_time_and_delays_no_other_timeout(monkeypatch):
+    backend, now = Backend(Leader(), Forwarded(), 10.0), 0.0
+    monkeypatch.setattr(time, "monotonic", lambda: now)
+    timed_out_at = {}
+    for size in (1 << 20, 100):
+        backend.write(Operation(Code.SET, b"k", bytes(size)), 0, lambda _, size=size: timed_out_at.update({size: now}))
+    while now < 60:
+        now += 1.0
+        backend.tick()
+    assert timed_out_at == {100: 10.0, 1 << 20: 30.0}
+
+
+def test_writes_of_an_entry_go_to_the_next_leader_unless_their_time_is_over(monkeypatch):
+    host, link = Leader(), Forwarded()
+    backend = Backend(host, link, 10.0)
+    now = time.monotonic()
+    monkeypatch.setattr(time, "monotonic", lambda: now)
+    outcomes = []
+    backend.write(put(b"early"), 0, outcomes.append)
+    now += 9.0
+    backend.write(put(b"late"), 0, outcomes.append)
+    backend.flush()
+    now += 2.0
+    backend.tick()
+    assert outcomes == [failures.TIMED_OUT]
+    [write] = host.writes
+    assert write.caller.is_waiting()
+    write.caller.respond(NotLeader(2))
+    assert link.keys == [b"late"]
+
+
+@plain_only
+def test_follower_wants_commits_after_a_callers_read_but_not_after_a_probe(monkeypatch):
+    host, now = Leader(), 0.0
+    host.is_leader = False
+    monkeypatch.setattr(time, "monotonic", lambda: now)
+    backend = Backend(host, SimpleNamespace(read_index=lambda *_: None), 10.0)
+    for serializable in (True, False):
+        backend.read(lambda _: None, None, lambda _: None, serializable)
+        assert not backend.wants_commits
+        backend.read(lambda _: None, SimpleNamespace(is_unchecked=False), lambda _: None, serializable)
+        assert backend.wants_commits
+        now += 10.0
+        backend.tick()
+        assert not backend.wants_commits
+
+
+@plain_only
+def test_extended_timeouts_apply_only_to_later_calls_and_only_while_enabled(monkeypatch):
+    backend = Backend(Leader(), link=None, timeout=10.0)
+    earlier, later = [], []
+    backend.read_as_leader(len, earlier.append)
+    backend.extend_timeouts(True)
+    backend.read_as_leader(len, later.append)
+    backend.extend_timeouts(True)
+    now = time.monotonic() + 11
+    monkeypatch.setattr(time, "monotonic", lambda: now)
+    backend.tick()
+    assert (earlier, later) == ([failures.TIMED_OUT], [])
+    backend.extend_timeouts(False)
+    now += 11
+    backend.tick()
+    assert later == [failures.TIMED_OUT]

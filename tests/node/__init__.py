@@ -1,1 +1,0 @@
-"""Tests of raftkv/node, and of whole nodes in one process."""

@@ -1,0 +1,306 @@
+"""Which Pythons .ci/run takes, what it runs on them, and how it reports. Stand-ins record its commands."""
+
+import os
+import re
+import shlex
+import shutil
+import sys
+from collections import Counter
+from fnmatch import fnmatch
+from functools import cache
+
+import pytest
+import yaml
+
+from tests.repository.scripts.conftest import assert_one_line
+from tests.support.copies import ROOT
+from tests.support.long_tests import merge_test, slow_test
+from tests.support.platforms import needs_linux
+from tests.support.processes import run
+from tests.support.tiers import TIERS
+
+pytestmark = [needs_linux, slow_test]
+
+WORKFLOWS = ROOT / ".github/workflows"
+TOOLS = "bash basename cat cksum cp dirname git id ln mkdir mktemp rm sed tar touch"
+STAND_INS = "strace ip nft mkfs.ext4 mkfs.xfs mmdebstrap systemd-nspawn ssh shellcheck zsh"
+RECORD = """
+line="$("$PYTHON" -c print) ${RAFTKV_LONG_TESTS:+long }${RAFTKV_TRANSPORT:+grpcio }${0##*/}${1+$(printf ' %q' "$@")}"
+echo "$line" >>"$HOME/commands"
+[[ ! $line =~ $FAILING ]]
+"""
+PYTHON = """
+case "$*" in
+-c*print*) echo {version} ;;
+-c*) ;;
+*environment.py\\ discard) rm -r .venv ;;
+*environment.py*) [ -e .venv ] || (mkdir -p .venv/bin && cp "$0" .venv/bin/python) ;;
+*) {record} ;;
+esac
+"""
+MICROMAMBA = """
+[[ $* =~ -p\\ (.*)\\ --override-channels.*python=([0-9.]+) ]]
+mkdir -p "${BASH_REMATCH[1]}/bin" && cp "$HOME/conda/${BASH_REMATCH[2]}" "${BASH_REMATCH[1]}/bin/python"
+"""
+
+
+def script(path, text):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(f"#!/usr/bin/env bash\n{text}\n")
+    path.chmod(0o755)
+
+
+def python(path, version):
+    script(path, PYTHON.format(version=version, record=RECORD))
+
+
+class Machine:
+    """Has micromamba, no Python, and a project whose image has Python 3.13."""
+
+    def __init__(self, home):
+        self.home, self.clone, self.programs = home, home / "a clone", home / "bin"
+        shutil.copytree(ROOT / ".ci", self.clone / ".ci")
+        for name in ("test", "test_compiled", "test_windows", "start_cluster", "stop_cluster", "install_clients"):
+            script(self.clone / f"scripts/{name}.sh", RECORD)
+        (self.clone / "scripts/internal").mkdir()
+        for name in ("scripts/internal/lib.sh", "pyproject.toml", "constraints.txt", ".gitignore"):
+            shutil.copy(ROOT / name, self.clone / name)
+        script(self.clone / "deploy/Dockerfile", "ARG PYTHON=3.13")
+        run(["git", "init"], self.clone)
+        for version in ("3.10", "3.13", "3.15"):
+            python(home / "conda" / version, version)
+        script(self.programs / "micromamba", MICROMAMBA)
+        for name in STAND_INS.split():
+            script(self.programs / name, "")
+        for name in TOOLS.split():
+            (self.programs / name).symlink_to(shutil.which(name))
+
+    def run(self, *words, failing="^$", **variables):
+        env = {"PATH": str(self.programs), "HOME": str(self.home), "FAILING": failing, **variables}
+        return run([str(self.clone / ".ci/run"), *words], self.home, 120, env=env)
+
+    def commands(self):
+        return [line.strip() for line in (self.home / "commands").read_text().splitlines()]
+
+
+@pytest.fixture
+def machine(tmp_path):
+    return Machine(tmp_path)
+
+
+def test_it_uses_the_python_of_the_image_and_runs_the_readme_on_the_oldest_and_the_newest(machine):
+    python(machine.clone / ".venv/bin/python", "3.11")
+    done = machine.run()
+    assert (done.status, done.stdout.splitlines()[-1]) == (0, "== all is well"), done
+    assert run([str(machine.clone / ".venv/bin/python"), "-c", "print"], machine.home).stdout == "3.13\n"
+    assert [line for line in machine.commands() if not line.startswith("3.13 ")] == [
+        f"{version} {name}.sh" for version in ("3.15", "3.10") for name in ("start_cluster", "stop_cluster", "test")
+    ]
+    listed = re.findall(r"tests/[\w/.]+", " ".join(machine.commands()))
+    assert [path for path in listed if not (ROOT / path).exists()] == []
+
+
+def test_only_pythons_that_do_not_start_from_path_are_installed_and_only_once(machine):
+    python(machine.programs / "python3", "3.13")
+    python(machine.programs / "python3.15", "3.15")
+    script(machine.programs / "python3.10", "exit 127")
+    assert re.findall(r"installing Python (\S+)", machine.run().stderr) == ["3.10"]
+    (machine.programs / "micromamba").unlink()
+    assert machine.run().status == 0
+
+
+def test_a_machine_that_cannot_get_a_python_is_told_what_is_missing(machine):
+    (machine.programs / "micromamba").unlink()
+    assert_one_line(machine.run(), 1, "put python3.13 or micromamba on PATH")
+
+
+def test_all_stages_run_and_the_last_line_names_those_that_failed(machine):
+    done = machine.run(failing="mypy|3.15 start_cluster|3.10 test")
+    readme = "the README's commands on Python"
+    assert (done.status, done.stdout.splitlines()[-1]) == (
+        1,
+        f"== FAILED: mypy and the manual; mypy for macOS; {readme} 3.15; {readme} 3.10",
+    )
+
+
+def test_a_broken_manual_fails_beside_mypy(machine):
+    assert machine.run(failing="mkdocs").stdout.splitlines()[-1] == "== FAILED: mypy and the manual"
+
+
+@merge_test
+@pytest.mark.parametrize(
+    ("failing", "stage"),
+    [("mypy --platform darwin", "mypy for macOS"), ("tests.support.releases", "earlier releases in the history")],
+)
+def test_a_merge_needs_the_types_for_macos_and_the_earlier_releases(machine, failing, stage):
+    done = machine.run(failing=failing)
+    assert (done.status, done.stdout.splitlines()[-1]) == (1, f"== FAILED: {stage}")
+
+
+KINDS = {
+    "unmarked": "",
+    **{tier: f"@{tier}_test" for tier in TIERS},
+    **{f"{tier}_alone": f"@{tier}_test\n@pytest.mark.alone" for tier in TIERS[1:]},
+}
+FOLDERS = "raft", "storage", "client", "new", "hosts", "vm"
+FILES = [f"tests/{folder}/test_{folder}_{n}.py" for folder in FOLDERS for n in range(4)]
+FILES += ["tests/repository/test_packaging.py"]
+TESTS = [f"{file}::test_{kind}" for file in FILES for kind in KINDS if "packaging" not in file or "alone" not in kind]
+WITHOUT_HOSTS = [test for test in TESTS if not test.startswith(("tests/hosts/", "tests/vm/"))]
+
+
+@pytest.fixture(scope="module")
+def selected(tmp_path_factory):
+    """How often pytest selects each of TESTS in those of the recorded commands that begin with a pattern."""
+    project = tmp_path_factory.mktemp("project")
+    for test in TESTS:
+        file, kind = test.split("::test_")
+        (project / file).parent.mkdir(parents=True, exist_ok=True)
+        with (project / file).open("a") as source:
+            source.write(f"from tests.support.long_tests import *\n{KINDS[kind]}\ndef test_{kind}(): ...\n")
+    shutil.copy(ROOT / "pyproject.toml", project)
+
+    @cache
+    def collect(is_long, arguments):
+        words = [word for word in shlex.split(arguments) if not word.startswith("--cov")] or ["--tier=quick"]
+        # The conftest.py of these folders does the same.
+        words += [f"--ignore={folder}" for folder in ("tests/hosts", "tests/vm") if folder not in words]
+        env = {**os.environ, "PYTHONPATH": str(ROOT), "RAFTKV_LONG_TESTS": "1" if is_long else "0"}
+        command = [sys.executable, "-m", "pytest", "-p", "tests.support.tiers", "--collect-only", "-q", *words]
+        done = run(command, project, 120, env=env)
+        assert done.status in (pytest.ExitCode.OK, pytest.ExitCode.NO_TESTS_COLLECTED), done
+        return re.findall(r"^\S+::\S+$", done.stdout, re.M)
+
+    def selected(machine, pattern):
+        commands = [line.split("test.sh") for line in machine.commands() if re.match(f"{pattern} test.sh", line)]
+        return Counter(test for before, arguments in commands for test in collect("long" in before, arguments))
+
+    return selected
+
+
+def weekly_parts():
+    return yaml.safe_load((WORKFLOWS / "weekly.yml").read_text())["jobs"]["tests"]["strategy"]["matrix"]["part"]
+
+
+@merge_test
+def test_every_test_that_is_neither_slow_nor_long_runs_once_before_a_merge(machine, selected):
+    assert machine.run().status == 0
+    expected = [test for test in WITHOUT_HOSTS if not re.search("::test_(slow|long)", test)]
+    assert selected(machine, "3.13( long)?") == Counter(expected)
+
+
+@merge_test
+def test_the_weekly_parts_together_run_the_long_form_of_every_test_once(machine, selected):
+    assert {machine.run(part).status for part in weekly_parts()} == {0}
+    assert selected(machine, "3.13 long") == Counter(TESTS)
+    assert {*selected(machine, "3.13").values()} == {1}
+    named = {*re.findall(r"tests/[\w/.]+", " ".join(machine.commands()))}
+    assert named == {f"tests/{name}" for name in ("raft", "storage", "hosts", "vm", "test_packaging.py")}, (
+        "use a marker"
+    )
+
+
+@pytest.mark.parametrize("version", ["3.10", "3.15"])
+def test_all_parts_run_the_usual_tests_once_on_another_python(machine, selected, version):
+    assert machine.run("--all").status == 0
+    usual, long = selected(machine, version), selected(machine, f"{version} long")
+    assert {*usual, *long} == {test for test in WITHOUT_HOSTS if "::test_long" not in test or "packaging" in test}
+    assert {*usual.values(), *long.values()} == {1}
+
+
+@pytest.mark.parametrize("version", ["3.10", "3.15"])
+def test_a_release_runs_only_the_clients_slow_tests_on_another_python(machine, selected, version):
+    assert machine.run("--release").status == 0
+    usual, long = selected(machine, version), selected(machine, f"{version} long")
+    expected = "packaging|client.*::test_slow|::test_(unmarked|quick|merge)"
+    assert {*usual, *long} == {test for test in WITHOUT_HOSTS if re.search(expected, test)}
+    assert {*usual.values(), *long.values()} == {1}
+
+
+def test_a_release_begins_with_the_compiled_form_and_omits_nothing_on_the_python_of_the_image(machine):
+    def commands(option):
+        (machine.home / "commands").write_text("")
+        assert machine.run(option, RAFTKV_SEED="1").status == 0
+        return [line for line in machine.commands() if line.startswith("3.13 ")]
+
+    release = commands("--release")
+    assert next(line for line in release if re.search(r"test\w*\.sh", line)) == "3.13 test_compiled.sh"
+    assert sorted(release) == sorted(commands("--all"))
+
+
+@pytest.mark.parametrize("failing", ["-m not", "-m alone", "tests/modules/client"])
+def test_each_command_fails_the_short_part_of_another_python(machine, failing):
+    done = machine.run("oldest_short", failing=failing)
+    assert (done.status, done.stdout.splitlines()[-1]) == (1, "== FAILED: short tests on Python 3.10")
+
+
+def test_a_merge_repeats_its_seeds_and_the_weekly_run_draws_new_ones_that_can_be_replayed(machine):
+    def seeded(*words, **options):
+        (machine.home / "commands").write_text("")
+        return machine.run(*words, **options).stdout, [line for line in machine.commands() if "seed" in line]
+
+    assert seeded()[1] == seeded()[1] != []
+    output, drawn = seeded("random", failing="hypothesis")
+    [seed] = re.findall(r"RAFTKV_SEED=(\d+) .ci/run random", output)
+    assert re.search(rf"replay with: .*scripts/test.sh .*--hypothesis-seed={seed}$", output, re.M)
+    assert [seed in line for line in drawn] == [True] * 3
+    assert seeded("random", RAFTKV_SEED=seed)[1] == drawn != seeded("random")[1]
+
+
+def test_the_weekly_workflow_and_the_help_have_all_parts(machine):
+    def stages(*words):
+        return re.findall(r"== (.*): passed", machine.run(*words).stdout)
+
+    names = [*dict.fromkeys(part.partition("-")[0] for part in weekly_parts())]
+    assert "mutants, 2/2" in stages("--all") == stages(*weekly_parts()) == stages(*names)
+    listed = re.findall(r"^    (\w+)(?:-1..(\d))?  ", machine.run("--help").stdout, re.M)
+    assert [
+        f"{name}-{n + 1}" if last else name for name, last in listed for n in range(int(last or 1))
+    ] == weekly_parts()
+    defined = re.findall(r"^part_(\w+)", (ROOT / ".ci/run").read_text(), re.M)
+    assert sorted(defined) == sorted(["merge", *names, "newest_short", "oldest_short"])
+
+
+@pytest.mark.parametrize("failing", ["-m not", "-m alone"])
+def test_either_half_fails_the_part_of_another_python(machine, failing):
+    done = machine.run("oldest-1", failing=failing)
+    assert (done.status, done.stdout.splitlines()[-1]) == (1, "== FAILED: tests on Python 3.10, 1/2")
+
+
+@pytest.mark.parametrize("part", ["oldest", "newest"])
+def test_the_part_of_another_python_has_the_installed_programs(machine, part):
+    script(machine.clone / ".venv-clients/etcd", "")
+    script(machine.clone / "scripts/test.sh", ".venv-clients/etcd")
+    assert machine.run(part).status == 0
+    assert (machine.clone / ".venv-clients/etcd").exists()
+
+
+@pytest.mark.parametrize("word", ["mutant", "long faults", "long-4", "--all"])
+def test_an_unknown_part_is_refused_before_any_runs(machine, word):
+    assert_one_line(machine.run("long", word), 2, f"unknown argument: {word}")
+
+
+def test_wine_and_the_workflow_test_the_same_pythons_for_windows(machine):
+    job = yaml.safe_load((WORKFLOWS / "tests.yml").read_text())["jobs"]["windows"]
+    done = machine.run("windows", failing="test_windows.sh 3.12")
+    assert (done.status, done.stdout.splitlines()[-1]) == (1, "== FAILED: Python 3.12 for Windows, under Wine")
+    versions = [line.split()[-1] for line in machine.commands() if "test_windows" in line]
+    assert sorted(versions) == job["strategy"]["matrix"]["python"]
+
+
+def test_one_weekly_job_runs_the_checks_of_a_merge_with_the_newest_versions(machine):
+    jobs = yaml.safe_load((WORKFLOWS / "weekly.yml").read_text())["jobs"].values()
+    [inputs] = [job["with"] for job in jobs if job["with"].get("unpinned")]
+    assert "== tests of a merge: passed" in machine.run(inputs["part"], UNPINNED="1").stdout
+
+
+def test_wheels_are_built_up_to_the_newest_python():
+    [newest] = re.findall(r"newest_version=3\.(\d+)", (ROOT / ".ci/pythons.sh").read_text())
+    [built] = re.findall(r"CIBW_BUILD: (.*)", (WORKFLOWS / "release.yml").read_text())
+    assert [minor for minor in range(10, int(newest) + 1) if not fnmatch(f"cp3{minor}-macosx_arm64", built)] == []
+
+
+def test_a_missing_program_fails_only_the_run_before_a_release(machine):
+    script(machine.clone / "scripts/install_clients.sh", "echo these clients could not be installed: etcd")
+    runs = machine.run(), machine.run("--all"), machine.run("hosts")
+    assert [(done.status, "installed: etcd" in done.stdout) for done in runs] == [(0, True), (1, True), (1, True)]

@@ -1,1 +1,0 @@
-"""Tests of raftkv/state/coordination and of state/operations.py, which calls it."""
