@@ -179,7 +179,7 @@ class RaftNode:
         `Client`."""
         from raftkv.client.client import Client
 
-        addresses = [*self._node.server.directory.client_addresses().values()]
+        addresses = [*self._node.server.profiles.client_addresses().values()]
         options = {"profile": False, "transport": self._transport, **options}
         self._clients.append(client := Client(addresses, timeout, **options))
         return client

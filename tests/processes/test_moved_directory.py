@@ -15,7 +15,7 @@ import pytest
 
 from raftkv import Client, NotApplied, RaftNode
 from raftkv.core.storage import Storage
-from raftkv.server.node import startup as opening
+from raftkv.server.node import startup
 from raftkv.tools.doctor.diagnosis import diagnose
 from tests.support.etcd_calls import Calls
 from tests.support.long_tests import slow_test, slow_variants
@@ -150,13 +150,13 @@ def test_node_does_not_start_in_a_directory_that_was_mounted_while_it_asked_its_
     [address] = free_addresses(1)
     Storage(tmp_path / "disk", member_id=1, members={1: address}).close()
     before = contents(tmp_path / "disk")
-    decide_start = opening.decide_start
+    decide_start = startup.decide_start
 
     def mount_and_decide(*arguments):
         (tmp_path / "disk").rename(tmp_path / "data")
         return decide_start(*arguments)
 
-    monkeypatch.setattr(opening, "decide_start", mount_and_decide)
+    monkeypatch.setattr(startup, "decide_start", mount_and_decide)
     with pytest.raises(OSError, match="is no longer the same directory"):
         RaftNode(1, [address], tmp_path / "data")
     assert contents(tmp_path / "data") == before

@@ -33,7 +33,7 @@ from raftkv.core.replica.replica import ReplicaStatus
 from raftkv.core.state.hooks import Hooks
 from raftkv.core.state.machine import StateMachine
 from raftkv.core.state.store import Found
-from raftkv.server.api.authenticator import Guard
+from raftkv.server.api.authenticator import Authenticator
 from raftkv.server.api.listener import Listener, ListenerLimits
 from raftkv.server.api.native.context import ClientContext
 from raftkv.server.api.native.service import NativeApi
@@ -346,13 +346,13 @@ def fake_node(
         fail=bugs.append,
         run_queued=host.run_queued,
     )
-    host.machine = StateMachine(Hooks(auth_changed=lambda: guard.check_open_calls()))
+    host.machine = StateMachine(Hooks(auth_changed=lambda: authenticator.check_open_calls()))
     receiver = SnapshotReceiver(host, IncomingSnapshot(lambda: storage.begin_snapshot()), notes.append)
     core = Server(host, limits, 1.0, server.run_call)
     peer_calls = host.peer_calls = PeerCalls(core, 5.0, receiver, lambda *_: None, server.needs_proof)
     peers = PeerApi(peer_calls, server, core.directory)
-    guard = Guard(core)
-    native = NativeApi(core, guard, server)
+    authenticator = Authenticator(core)
+    native = NativeApi(core, authenticator, server)
     register_health(server.methods, server.client_loop)
     register_reflection(server.methods, server.client_loop)
     address = f"127.0.0.1:{free_port()}"

@@ -4,7 +4,8 @@ its requests.
 HTTP/2's flow-control window limits the bytes that a client may send in a call. The server extends it when the bytes
 have arrived. But if the receiver can't process a message yet, it calls `Call.hold`, and the window is extended only
 once it can. So a client that sends too many requests has to wait. On a node with little memory, the window is
-small, and a client can send a larger request only when the `RequestGate` admits it, or lends it a larger window.
+small, and a client can send a larger request only when the `LargeRequestLimiter` admits it, or lends it a larger
+window.
 
 A Python function costs 0.5 us when the processor's caches are cold. So the path of a single call tests for a rare case
 before it calls the function for that case, which makes a single read a tenth faster.
@@ -19,7 +20,7 @@ from typing import Final, Protocol
 
 from raftkv.common.rpc import StatusCode, frames, headers, messages
 from raftkv.common.rpc.channel import Channel
-from raftkv.common.rpc.counting.limits import TOO_MUCH, GateTicket, Limits, Loan, RequestGate
+from raftkv.common.rpc.counting.limits import TOO_MUCH, GateTicket, LargeRequestLimiter, Limits, Loan
 from raftkv.common.rpc.errors import RpcError, no_effect
 from raftkv.common.rpc.http2 import Http2, Http2Stream
 from raftkv.common.rpc.loop import Loop
@@ -233,7 +234,7 @@ class Call(Http2Stream):
         """The window is extended when it has shrunk to this size."""
         self._loan: Loan | None = None
         self.ticket: GateTicket | None = None
-        """The place of the arriving request at the `RequestGate`. Its bytes are not counted in `part`."""
+        """The place of the arriving request at the `LargeRequestLimiter`. Its bytes are not counted in `part`."""
         self._is_paused = False
         """The arriving request is not admitted yet, so the window is not extended."""
         self._has_requests = False
@@ -462,7 +463,7 @@ class Call(Http2Stream):
         self._window_size = size
         self._low_window = size - min(size, STREAM_WINDOW) // 2
 
-    def _resize_loan(self, gate: RequestGate) -> None:
+    def _resize_loan(self, gate: LargeRequestLimiter) -> None:
         """Let the window of a client's stream follow its traffic. The caller holds the connection's lock, and then
         reports `_unreported`."""
         if self._has_requests and self._unreported > 0 and self._connection.account.is_limited and not self.is_ending:

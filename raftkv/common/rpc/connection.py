@@ -206,7 +206,7 @@ class ServerConnection(Http2Connection):
         """The server is closing the connection, and ignores what still arrives."""
         self._is_responding = False
         self._is_paused = False
-        """Whether the connection is not read, because its HTTP/1.1 request waits at the `RequestGate`."""
+        """Whether the connection is not read, because its HTTP/1.1 request waits at the `LargeRequestLimiter`."""
         self._is_half_closed = False
         """The HTTP/1.1 client sends no more, but may still read its responses (RFC 9112, section 9.6)."""
 

@@ -22,7 +22,7 @@ from raftkv.common.rpc import StatusCode
 from raftkv.common.rpc.call import Call, Receiver
 from raftkv.common.rpc.connection import Http1Refusal, RpcMethod, ServerConnection
 from raftkv.common.rpc.counting.address_limit import AddressLimit
-from raftkv.common.rpc.counting.limits import Arriving, Deadlines, Limits, RequestGate
+from raftkv.common.rpc.counting.limits import Arriving, Deadlines, LargeRequestLimiter, Limits
 from raftkv.common.rpc.headers import RequestHeaders
 from raftkv.common.rpc.loop import Loop
 from raftkv.common.rpc.sockets.accounts import Account
@@ -79,7 +79,7 @@ class RpcServer:
         refusal_at: Callable[[Audience, RequestHeaders], str] = lambda audience, request: "",
         run_queued: Callable[[], None] | None = None,
         speak_http2: Callable[[Call], Receiver] | None = None,
-        gate: RequestGate | None = None,
+        gate: LargeRequestLimiter | None = None,
     ) -> None:
         """`find` returns the method of a path. `fail` gets an exception that must stop the process, `note_bug` one that
         has only ended a connection. `max_calls` limits the concurrent calls of a connection. `max_message_bytes` limits

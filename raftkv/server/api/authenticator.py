@@ -1,7 +1,7 @@
 """Identifies the callers of gRPC methods, and ends open calls whose callers have lost their permissions.
 
-A method that skips the guard is open to anyone, so tests/modules/server/api/auth/test_every_call.py fails for any
-unknown method.
+A method that skips the authenticator is open to anyone, so tests/modules/server/api/auth/test_every_call.py fails for
+any unknown method.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from raftkv.server.services.observation.subjects import DENIED, EXHAUSTED, kind_
 from raftkv.server.services.server import Server
 
 
-class Guard:
+class Authenticator:
     """Checks the callers of gRPC methods, and raises RpcError to refuse one. `path` is always that of the called
     method."""
 

@@ -40,7 +40,7 @@ from raftkv.common.rpc.call import AnyCall, Call, Receiver, at_end
 from raftkv.common.rpc.connection import Http1Refusal, ServerConnection
 from raftkv.common.rpc.counting.address_limit import AddressLimit
 from raftkv.common.rpc.counting.calls import Calls
-from raftkv.common.rpc.counting.limits import RequestGate
+from raftkv.common.rpc.counting.limits import LargeRequestLimiter
 from raftkv.common.rpc.methods import Methods, Run
 from raftkv.common.rpc.sockets.ports import Audience, Port
 from raftkv.common.rpc.tls.server import ServerTls
@@ -88,7 +88,7 @@ class SmallNodeLimits:
     """How many bytes of a call may arrive before it is admitted, and may wait unsent in the kernel for a client."""
     min_queue_bytes: int
     max_queue_bytes: int
-    """The bounds of `RequestGate.queue_limit`, which follows the memory that the data leaves free."""
+    """The bounds of `LargeRequestLimiter.queue_limit`, which follows the memory that the data leaves free."""
     calls_at_once: int
     """The most unary calls in progress. Correspondingly more may wait, so no further call is refused."""
     connections: int
@@ -177,7 +177,7 @@ class Listener:
             if small.other_streams < others:
                 others, why_no_streams = small.other_streams, "the node's memory allows no more"
             queue_limit = partial(_queue_limit, small, spare_memory)
-            gate = RequestGate(
+            gate = LargeRequestLimiter(
                 small.processed_bytes, small.window, queue_limit, lambda work: self.client_loop.submit(work)
             )
         self._max_connections = connections

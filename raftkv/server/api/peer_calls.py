@@ -48,7 +48,7 @@ from raftkv.server.peers.transport.old_peers import OldPeers
 from raftkv.server.peers.transport.probe import identify, seems_stopped
 from raftkv.server.services.admission.limits import ONLY_MEMBERS, invalid
 from raftkv.server.services.host import BlockingCaller, Slot, time_to_wait
-from raftkv.server.services.membership.profiles import Directory
+from raftkv.server.services.membership.profiles import MemberProfiles
 from raftkv.server.services.server import Server
 from raftkv.wire import raft_pb2 as wire
 
@@ -186,9 +186,9 @@ class PeerCalls:
         self._require_member(call)
         return wire.IdentifyReply(process=self._host.membership.process)
 
-    def introduce(self, directory: Directory, request: wire.Introduction, call: PeerCall) -> wire.Introduction:
+    def introduce(self, profiles: MemberProfiles, request: wire.Introduction, call: PeerCall) -> wire.Introduction:
         self._require_member(call)
-        return directory.respond(request)
+        return profiles.respond(request)
 
     def admit_append(
         self, data: bytes, call: PeerCall, leader: KnownLeader | None
@@ -304,7 +304,7 @@ def _claim_of(request: wire.RequestVoteRequest) -> Claim:
 class PeerApi:
     """Registers the methods, and keeps only the latest stream of a peer for each purpose."""
 
-    def __init__(self, peers: PeerCalls, listener: Listener, directory: Directory) -> None:
+    def __init__(self, peers: PeerCalls, listener: Listener, profiles: MemberProfiles) -> None:
         self._peers = peers
         self._run = run = listener.pool("peer")
         self.settle = listener.methods.settle
@@ -319,7 +319,7 @@ class PeerApi:
         methods.unary("/RaftNode/TimeoutNow", wire.TimeoutNowRequest, peers.respond, run)
         methods.unary("/RaftNode/CompareState", wire.CompareStateRequest, peers.compare_state, run)
         methods.unary("/RaftNode/Identify", wire.IdentifyRequest, peers.identify, run)
-        methods.unary("/RaftNode/Introduce", wire.Introduction, partial(peers.introduce, directory), run)
+        methods.unary("/RaftNode/Introduce", wire.Introduction, partial(peers.introduce, profiles), run)
         methods.bidirectional("/RaftNode/AppendEntriesStream", partial(AppendStream, self, peers, loop))
         methods.bidirectional(control_stream.METHOD, partial(ControlReceiver, self, peers))
         install = listener.pool("install")

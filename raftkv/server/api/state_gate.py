@@ -1,5 +1,5 @@
-"""Names the kind of each method and page, and puts the table of states (services/admission/states.py) in front of all
-methods.
+"""Names the kind of each method and page, and puts the table of states (services/admission/states.py) in front of
+all methods.
 
 Both transports and the JSON gateway find their methods in one `Methods` object, so no call bypasses the table. A method
 or page without a kind is refused.
@@ -24,7 +24,7 @@ from raftkv.common.rpc.errors import RpcError, no_effect
 from raftkv.common.rpc.messages import HEAD_BYTES
 from raftkv.common.rpc.methods import Methods, Run
 from raftkv.server.api.ports import OF_MEMBERS
-from raftkv.server.services.admission.states import Admission, Kind, Rule
+from raftkv.server.services.admission.states import Kind, Rule, ServingState
 from raftkv.server.services.failures import DISK_HANGS, UNKNOWN_METHOD
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -89,13 +89,13 @@ NoteLimit = Callable[[str, AnyCall], None]
 are the method's path and the call."""
 
 
-class Gate:
+class StateGate:
     """Refuses, delays and ends the calls that this member can't serve, so that their clients go to another member."""
 
-    def __init__(self, admission: Admission, methods: Methods, run: Run, note_limit: NoteLimit) -> None:
+    def __init__(self, serving_state: ServingState, methods: Methods, run: Run, note_limit: NoteLimit) -> None:
         """Create the gate after all methods have been registered. `run` passes work to the thread that reads the
         clients' connections."""
-        self.admission = admission
+        self.serving_state = serving_state
         self.streams: dict[tuple[AnyCall, Kind], None] = {}
         """The open streams, each with its kind. The dict needs no lock, since single operations on it are atomic."""
         self.run = run
@@ -107,33 +107,33 @@ class Gate:
 
     def tick(self) -> None:
         """End the streams that can't be served any more. Called several times a second."""
-        self.admission.tick()
-        self.admission.wake()
-        if not self.admission.is_serving:
-            verdict_of = cache(partial(self.admission.verdict, is_open=True))  # there may be thousands of streams
+        self.serving_state.tick()
+        self.serving_state.wake()
+        if not self.serving_state.is_serving:
+            verdict_of = cache(partial(self.serving_state.verdict, is_open=True))  # there may be thousands of streams
             for call, kind in list(self.streams):
                 if isinstance(verdict := verdict_of(kind, _requires_leader(call)), RpcError):
                     fail_call(call, verdict)
 
 
 class _GatedMethod:
-    def __init__(self, gate: Gate, path: str, method: RpcMethod, tally: Tally) -> None:
+    def __init__(self, gate: StateGate, path: str, method: RpcMethod, tally: Tally) -> None:
         self.gate = gate
         self.kind = KINDS.get(path)
         self.is_local = _IS_LOCAL.get(path)
-        self._admission = gate.admission
+        self._serving_state = gate.serving_state
         self._begin = method.begin
         self._tally = tally
         self._path = path
         self._is_stream = method.is_long and tally.kind != "unary"
 
     def begin(self, call: Any) -> Receiver:
-        if self._admission.is_serving and self.kind is not None and not _requires_leader(call):
+        if self._serving_state.is_serving and self.kind is not None and not _requires_leader(call):
             return self.serve(call)
         kind = self.kind_of(call)
         # Until its request arrives, a read may be linearizable or local. It is treated as linearizable here: a member
         # that serves linearizable reads also serves local ones.
-        verdict = UNKNOWN_METHOD if kind is None else self._admission.verdict(kind, _requires_leader(call))
+        verdict = UNKNOWN_METHOD if kind is None else self._serving_state.verdict(kind, _requires_leader(call))
         if verdict is Rule.SERVE:
             return self.serve(call)
         if isinstance(verdict, RpcError) and self.is_local is None:
@@ -142,7 +142,7 @@ class _GatedMethod:
 
     def kind_of(self, call: AnyCall) -> Kind | None:
         is_status_login = self.kind is Kind.LOGIN and status_login.HEADER.encode() in call.request.fields
-        return Kind.STATUS if is_status_login and self._admission.serves_status_login else self.kind
+        return Kind.STATUS if is_status_login and self._serving_state.serves_status_login else self.kind
 
     def serve(self, call: Any) -> Receiver:
         if self._is_stream and self.kind is not None:
@@ -179,11 +179,11 @@ class _UndecidedCall:
         self._requests: list[bytes] = []
         self._is_closed = False
         self._receiver: Receiver | None = None
-        method.gate.admission.waiting[self] = self._wake
+        method.gate.serving_state.waiting[self] = self._wake
         at_end(call, self._forget)
 
     def _forget(self) -> None:
-        self._method.gate.admission.waiting.pop(self, None)
+        self._method.gate.serving_state.waiting.pop(self, None)
 
     def received(self, data: bytes) -> None:
         with self._lock:
@@ -212,7 +212,7 @@ class _UndecidedCall:
             kind = self._kind()
             if self._receiver is not None or kind is None or not call.is_active():
                 return
-            verdict = method.gate.admission.verdict(kind, _requires_leader(call))
+            verdict = method.gate.serving_state.verdict(kind, _requires_leader(call))
             if verdict is Rule.WAIT:
                 return
             self._forget()

@@ -11,7 +11,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 from raftkv.common.protocol.endpoints import split_list
-from raftkv.server.api.authenticator import Guard
+from raftkv.server.api.authenticator import Authenticator
 from raftkv.server.api.etcd.service import EtcdApi
 from raftkv.server.api.http.exposition import Metric
 from raftkv.server.api.http.metrics import Metrics
@@ -22,7 +22,7 @@ from raftkv.server.api.peer_calls import PeerApi, PeerCalls
 from raftkv.server.api.relay.follower import Relays
 from raftkv.server.api.standard.health import register_health
 from raftkv.server.api.standard.reflection import register_reflection
-from raftkv.server.api.state_gate import Gate
+from raftkv.server.api.state_gate import StateGate
 from raftkv.server.config import NodeConfig
 from raftkv.server.node.monitors.limit_metrics import LimitMetrics
 from raftkv.server.services.admission.states import State
@@ -51,20 +51,22 @@ class Apis:
         self._config = config
         self._server = server
         self._listener = listener
-        self.guard = guard = Guard(server)
+        self.authenticator = authenticator = Authenticator(server)
         self._has_users = False
         self._announced: dict[int, str] = {}
         """Member -> the client address that was last announced, for the members with separate addresses for clients."""
-        self.peers = PeerApi(peer_calls, listener, server.directory)
-        self.native = NativeApi(server, guard, listener, reachability)
-        FoundingCalls(server, guard, listener)
-        self.etcd = EtcdApi(server, guard, listener)
+        self.peers = PeerApi(peer_calls, listener, server.profiles)
+        self.native = NativeApi(server, authenticator, listener, reachability)
+        FoundingCalls(server, authenticator, listener)
+        self.etcd = EtcdApi(server, authenticator, listener)
         self._health = register_health(listener.methods, listener.client_loop)
         register_reflection(listener.methods, listener.client_loop)
-        guard.close_to_strangers(listener.methods, "/grpc.reflection.")
+        authenticator.close_to_strangers(listener.methods, "/grpc.reflection.")
         self.relays = Relays(server, listener)
         listener.limit_other_streams()
-        self.gate = Gate(server.admission, listener.methods, listener.client_loop.submit, guard.note_limit)
+        self.gate = StateGate(
+            server.serving_state, listener.methods, listener.client_loop.submit, authenticator.note_limit
+        )
         self._limit_metrics = limit_metrics = LimitMetrics(server, listener, self.native.context.requests)
         self.metrics = Metrics(
             server, listener.methods.tallies, lambda: [*of_node(), *limit_metrics.collect()], listener.tls
@@ -124,8 +126,8 @@ class Apis:
         self.native.tick()
         self.relays.tick()
         self.etcd.large_responses.tick()
-        directory = self._server.directory
-        known = {id: address for id, address in directory.client_addresses().items() if directory.endpoints_of(id)}
+        profiles = self._server.profiles
+        known = {id: address for id, address in profiles.client_addresses().items() if profiles.endpoints_of(id)}
         if new := [wire.Member(id=id, address=address) for id, address in known.items() - self._announced.items()]:
             self.announce(new)
         self._announced = known
@@ -140,8 +142,8 @@ class Apis:
         status = self._server.host.status()
         loop = self._listener.client_loop
         needs_substitute = status.is_stalled and loop.is_blocked
-        self._server.admission.delays_calls = needs_substitute
-        self._server.backend.extend_timeouts(needs_substitute and not status.is_hung)  # for requests of open streams
+        self._server.serving_state.delays_calls = needs_substitute
+        self._server.proposer.extend_timeouts(needs_substitute and not status.is_hung)  # for requests of open streams
         self._health.update(is_serving=not status.is_hung)
         self.gate.tick()
         if needs_substitute:
@@ -168,12 +170,12 @@ class Apis:
     def announce(self, members: list[wire.Member]) -> None:
         """Tell clients of members that are new or have moved. Where members have client addresses of their own, one
         whose address is not known yet is announced later."""
-        directory = self._server.directory
+        profiles = self._server.profiles
 
         def announce() -> None:
-            known = [m for m in members if not directory.has_client_urls or directory.profile_of(m.id) is not None]
+            known = [m for m in members if not profiles.has_client_urls or profiles.profile_of(m.id) is not None]
             if known:
-                self.native.announce(directory.for_clients(known))
+                self.native.announce(profiles.for_clients(known))
 
         self._listener.run_in_background(announce)
 
@@ -187,7 +189,7 @@ class Apis:
     def stop(self) -> None:
         """Refuse all further calls."""
         self.native.context.stop()
-        self._server.admission.end_in(State.STOPPING)
+        self._server.serving_state.end_in(State.STOPPING)
         self.gate.tick()
         self.relays.close()
         self._close_observation()
@@ -207,7 +209,7 @@ class Apis:
 
         host = self._server.host
         return PageReport(
-            self._server.directory.client_addresses,
+            self._server.profiles.client_addresses,
             lambda id, request, done: call_member(host, host.membership.address_of(id), "Status", request, done).cancel,
             lambda: host.membership.cluster_id,
         )

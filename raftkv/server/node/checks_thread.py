@@ -102,7 +102,7 @@ class ChecksThread:
         self._wake.set()
 
     def stop(self, reason: str) -> None:
-        self._server.admission.end_in(State.DIVERGED)
+        self._server.serving_state.end_in(State.DIVERGED)
         error = self._storage.mark_diverged(reason)
         # Wait until the peers have been told why this member stops, so that they can report it.
         self._sender.wait()

@@ -31,7 +31,7 @@ seconds."""
 
 @dataclass(frozen=True, slots=True)
 class StartMode:
-    """What the command line, the data directory and the peers have said about this start (`opening.build_node`)."""
+    """What the command line, the data directory and the peers have said about this start (`startup.build_node`)."""
 
     state: State = State.NEW
     """Whether the member may found a cluster, or expects one."""

@@ -40,7 +40,7 @@ Found = TypeVar("Found")
 
 @dataclass(frozen=True, slots=True)
 class RemotePeers:
-    """Implements `belonging.Peers` with calls over the network."""
+    """Implements `bootstrap.Peers` with calls over the network."""
 
     tls: Connector | None = None
     transport: str = BUILTIN

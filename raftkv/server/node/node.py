@@ -54,7 +54,7 @@ from raftkv.server.node.replica_lock import ReplicaLock
 from raftkv.server.node.rounds import Rounds, StoppedRounds
 from raftkv.server.node.settings import core_config, lowered_buffers, service_limits, snapshot_policy
 from raftkv.server.node.sizing.memory import memory_limit
-from raftkv.server.node.sizing.sizer import Fitting
+from raftkv.server.node.sizing.sizer import Sizer
 from raftkv.server.node.snapshot_thread import SnapshotThread
 from raftkv.server.node.ticks import Periodic, Ticks
 from raftkv.server.peers.registry import PeerRegistry
@@ -94,7 +94,7 @@ class NodeRuntime:
         warn: Callable[[str], None] = log.warning,
     ) -> None:
         """Recover the state machine from `storage`; for `progress` and `warn` see `recover`. `listener` listens already
-        (`opening.listener_for`). `fail` gets an exception that has to stop the node; `fail` should not return."""
+        (`startup.listener_for`). `fail` gets an exception that has to stop the node; `fail` should not return."""
         self._config = config
         self._storage = storage
         self._listener = listener
@@ -115,7 +115,7 @@ class NodeRuntime:
     def _build_replica(self) -> None:
         storage = self._storage
         self._snapshot_thread = SnapshotThread(
-            storage, self.lock.submit, self._fail, must_hurry=lambda: self._fitting.must_hurry()
+            storage, self.lock.submit, self._fail, must_hurry=lambda: self._sizer.must_hurry()
         )
         self._replica: Replica = Replica(
             configuration=Configuration(frozenset(storage.identity.members), addresses=storage.identity.members),
@@ -172,7 +172,7 @@ class NodeRuntime:
         incoming = IncomingSnapshot(partial(storage.begin_snapshot, at_disks_pace=True))
         self._receiver = SnapshotReceiver(host, incoming, log.info, self._replica.snapshots, mode.can_restart)
         self._snapshots = SnapshotSenders(host, config.peer_timeout, log.info, self._fail)
-        self._fitting: Fitting = Fitting(config, storage, self._replica, host, self._receiver, self._file_system)
+        self._sizer: Sizer = Sizer(config, storage, self._replica, host, self._receiver, self._file_system)
         limits = service_limits(config, memory_limit())
         self._strangers = Strangers(
             parse_networks(config.trusted_networks),
@@ -188,7 +188,7 @@ class NodeRuntime:
             listener.needs_proof,
             own_profile(config),
             listener.pending_handshakes,
-            lambda: self._fitting.limits.fitted,
+            lambda: self._sizer.limits.fitted,
             # Spare memory counts only with the default limit: one that the operator has set may rely on swap space.
             lambda: headroom.spare_memory if limits.default_state_bytes else math.inf,
             self._strangers,
@@ -214,7 +214,7 @@ class NodeRuntime:
             now=clock.now,
             storage=self._storage,
             disk=self._disk,
-            fitting=self._fitting,
+            sizer=self._sizer,
             replica=self._replica,
             checks=self._checks,
             listener=self._listener,
@@ -252,7 +252,7 @@ class NodeRuntime:
         hooks.target = Hooks(
             pause=self._rounds.heartbeat_during_apply,
             before_compaction=server.applied,
-            auth_changed=self.apis.guard.check_open_calls,
+            auth_changed=self.apis.authenticator.check_open_calls,
             session_observer=lambda: server.link,
             clock_advanced=lambda before, after: log_steps(before, after, self.state.leases.deadlines.count > 0),
         )
@@ -267,7 +267,7 @@ class NodeRuntime:
                 "runs on a Python whose timeouts follow the wall clock, so elections and expiry stop if that clock is "
                 "set back: use a Python with the module ctypes, or one that was built with sem_clockwait"
             )
-        self._fitting.start(self.server.ticker, self._peer_calls)
+        self._sizer.start(self.server.ticker, self._peer_calls)
         self._snapshot_thread.start()
         if self._replica.raft.configuration.voters == {self.host.member_id}:
             # The only voter elects itself in its first round. A request before that would be forwarded to the node's
@@ -277,12 +277,12 @@ class NodeRuntime:
         self.apis.start()
         self.lock.start()
         self.server.start()
-        self.server.directory.introduce([*self.host.membership.addresses.values(), *self._founding.mode.others])
+        self.server.profiles.introduce([*self.host.membership.addresses.values(), *self._founding.mode.others])
         self._founding.start()
         identity = self._storage.identity
         listens_at = split_list(self._config.listen) or [identity.address or identity.members[identity.member_id]]
         own_name = OwnName(self._replica.raft, listens_at, self._listener.hosts)
-        parts: list[Periodic] = [self._fitting, self.apis, self._founding, self._monitor.recent, self.server]
+        parts: list[Periodic] = [self._sizer, self.apis, self._founding, self._monitor.recent, self.server]
         parts += own_name, self._member_hosts
         Ticks(
             parts, self.server.ticker, self._storage, self._disk, self._replica, self._listener, self.lock.delegate

@@ -28,7 +28,7 @@ from raftkv.server.node.monitors.message_log import MessageLog
 from raftkv.server.node.monitors.monitor import Monitor
 from raftkv.server.node.replica_lock import ReplicaLock
 from raftkv.server.node.settings import first_settings
-from raftkv.server.peers.bootstrap import types as belonging
+from raftkv.server.peers.bootstrap import types as bootstrap
 from raftkv.server.peers.delivery import report_deliveries
 from raftkv.server.peers.registry import PeerRegistry
 from raftkv.server.peers.snapshot.receiver import SnapshotReceiver
@@ -86,8 +86,8 @@ class Rounds:
         raft = self.replica.raft
         try:
             self.founding.identity.update(now)
-        except belonging.Superseded as reason:
-            self.server.admission.end_in(State.STOPPING)
+        except bootstrap.Superseded as reason:
+            self.server.serving_state.end_in(State.STOPPING)
             raise self.storage.mark_superseded(str(reason)) from None
         if peers.new_addresses:
             peers.record_new_addresses(now)
@@ -132,7 +132,7 @@ class Rounds:
             with SentTogether():
                 more = replica.run_round(filter(self._accepts, inputs), now)
         except Diverged as error:
-            self.server.admission.end_in(State.DIVERGED)
+            self.server.serving_state.end_in(State.DIVERGED)
             raise self.storage.mark_diverged(f"this member {error}, since another member has forgotten them") from None
         ended = clock.now()
         sync_s = sync_times.total_s - total_sync_s

@@ -42,7 +42,7 @@ def await_vote(raft: Raft, config: NodeConfig, server: Server, cluster: ClusterI
         # So a term of 0 after a heartbeat interval means that the cluster is new.
         is_first = not raft.current_term and not raft.knows_cluster and waited > config.heartbeat_interval
         is_needed = raft.id not in configuration.learners and len(configuration.voters) != 1
-        is_ready = raft.log.last_index and raft.has_vote and server.admission.state is not State.CATCHING_UP
+        is_ready = raft.log.last_index and raft.has_vote and server.serving_state.state is not State.CATCHING_UP
         if is_first or not is_needed or is_ready:
             return
         time.sleep(0.01)
@@ -62,7 +62,7 @@ def await_check(raft: Raft, config: NodeConfig, server: Server) -> None:
     not ready to serve."""
     deadline = time.monotonic() + TIMEOUTS_IN_DOUBT * config.peer_timeout
     while server.host.membership.former_peers and not raft.leader_id and time.monotonic() < deadline:
-        if server.admission.state is State.STOPPING:
+        if server.serving_state.state is State.STOPPING:
             return
         time.sleep(0.01)
 

@@ -186,7 +186,7 @@ def listener_for(
     def run_queued() -> None:
         """The event loops call this when they have read all that has arrived."""
         running = node()
-        running.server.backend.flush()
+        running.server.proposer.flush()
         running.lock.run_queued()
 
     has_http = not falls_back("h11")
@@ -199,7 +199,7 @@ def listener_for(
         (lambda connection: node().apis.http.begin_http1(connection)) if has_http else _refuse_http,
         (lambda call: node().apis.http.begin_http2(call)) if has_http else None,
         lambda call: node().server.callers.name_for_limits(call),
-        lambda: node().server.directory.client_address(node().host.membership.me),
+        lambda: node().server.profiles.client_address(node().host.membership.me),
         lambda: node().state.auth.enabled,
         lambda: node().server.response_budget.spare_memory(),
     )

@@ -93,7 +93,7 @@ class Host(Protocol):
         """Pass an input to the replica, to be processed together with those that arrive at the same time."""
 
     def is_batching(self) -> bool:
-        """Whether this thread is an event loop that calls `Backend.flush` when it has read all that has arrived."""
+        """Whether this thread is an event loop that calls `Proposer.flush` when it has read all that has arrived."""
 
     def read_under_lease(self, keys: Sequence[bytes]) -> Found | None:
         """Read under the leader's lease, without the replica's lock. None: this is not possible now, so submit a

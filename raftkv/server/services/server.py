@@ -24,7 +24,7 @@ from raftkv.core.state.sorting import Sorter
 from raftkv.server.config.fitted_limits import FittedLimits
 from raftkv.server.services.admission.budgets import ResponseBudget
 from raftkv.server.services.admission.limits import ServiceLimits
-from raftkv.server.services.admission.states import Admission, State
+from raftkv.server.services.admission.states import ServingState, State
 from raftkv.server.services.auth.callers import Callers
 from raftkv.server.services.auth.strangers import Strangers
 from raftkv.server.services.auth.token_exchange import TokenExchange
@@ -44,12 +44,12 @@ from raftkv.server.services.leases.limit import LeaseLimit
 from raftkv.server.services.leases.service import LeaseService
 from raftkv.server.services.member_calls import member_streams
 from raftkv.server.services.membership.changes import MemberChanges
-from raftkv.server.services.membership.profiles import Directory
+from raftkv.server.services.membership.profiles import MemberProfiles
 from raftkv.server.services.observation.holders import Holders
 from raftkv.server.services.observation.schedules import Schedules
 from raftkv.server.services.observation.traffic import Traffic
 from raftkv.server.services.requests.leader_link import METHOD, LeaderLink
-from raftkv.server.services.requests.proposer import Backend
+from raftkv.server.services.requests.proposer import Proposer
 from raftkv.server.services.ticker import Ticker
 from raftkv.server.services.users.passwords import Passwords
 from raftkv.server.services.users.service import UserService
@@ -93,7 +93,7 @@ class Server:
         self.timeout = timeout = 5.0 + 2 * election_timeout
         """The timeout, in seconds, of the requests that any member may serve."""
         self.run_in_background = run_in_background
-        self.admission = Admission(
+        self.serving_state = ServingState(
             host.status, election_timeout, timeout, lambda: limits.needs_init and host.awaits_init
         )
         machine = self._machine = host.state
@@ -104,24 +104,24 @@ class Server:
         self.link = LeaderLink(
             lambda: host.membership.all_addresses_of(host.status().leader_id),
             self._connect,
-            lambda call: self.backend.is_open(call),
+            lambda call: self.proposer.is_open(call),
             lambda: machine.max_unanswered,
             timeout,
             limits.max_batch_bytes,
             limits.max_batch_operations,
             host.member_id,
         )
-        self.backend: Backend = Backend(host, self.link, timeout, limits.max_batch_bytes)
+        self.proposer: Proposer = Proposer(host, self.link, timeout, limits.max_batch_bytes)
         self.sorter = Sorter(machine, self.read_locally)
         largest = min(limits.max_request_bytes, limits.max_batch_bytes - ENCODING_BYTES)
         self.response_budget = budget = ResponseBudget(limits.max_unsent_bytes, limits.share_per_address, spare_memory)
         alarm = self._raise_nospace_alarm if limits.nospace_alarm else None
         self.kv = KV(
-            self.backend, self.sorter, run_in_background, limits.max_txn_ops, largest, budget.lacks_budget, alarm
+            self.proposer, self.sorter, run_in_background, limits.max_txn_ops, largest, budget.lacks_budget, alarm
         )
         self.watches = EventHub(
             self.read_locally,
-            Encoder(self.backend.encoded_header),
+            Encoder(self.proposer.encoded_header),
             limits.watch_progress_interval,
             WatchLimit(
                 limits.max_watches,
@@ -132,7 +132,7 @@ class Server:
             ),
         )
         self.leases = LeaseService(
-            self.backend,
+            self.proposer,
             self.kv,
             self.callers,
             self.link,
@@ -144,19 +144,19 @@ class Server:
         self.locks = Locks(
             self.kv, self.callers, self.leases, self.watches, partial(is_corrupt, machine), limits.max_name_bytes
         )
-        self.waits = Waits(self.backend)
+        self.waits = Waits(self.proposer)
         self.traffic = Traffic(machine, limits.slow_request)
-        self.holders = Holders(self.backend, self.traffic.clients)
-        self.schedules = Schedules(self.backend, self.traffic.clients)
-        self.queues = Queues(self.backend, self.traffic.clients)
-        self.many_keys = ManyKeys(self.backend, run_in_background, limits.max_batch_operations, limits.max_read_bytes)
-        self.space = Space(self.backend, self.sorter, self.read_locally, fitted, limits.default_state_bytes)
+        self.holders = Holders(self.proposer, self.traffic.clients)
+        self.schedules = Schedules(self.proposer, self.traffic.clients)
+        self.queues = Queues(self.proposer, self.traffic.clients)
+        self.many_keys = ManyKeys(self.proposer, run_in_background, limits.max_batch_operations, limits.max_read_bytes)
+        self.space = Space(self.proposer, self.sorter, self.read_locally, fitted, limits.default_state_bytes)
         self.undo = Undo(host, self.kv, limits)
         self._passwords = Passwords(limits.bcrypt_cost)
         self._token_exchange = TokenExchange(host, self.tokens)
-        self.users = UserService(host, self.kv, self.backend, self.tokens, self._passwords, run_in_background)
-        self.directory = Directory(host, profile)
-        self.member_changes = MemberChanges(host, self.backend, timeout, limits.members, self.directory.advertiser_of)
+        self.users = UserService(host, self.kv, self.proposer, self.tokens, self._passwords, run_in_background)
+        self.profiles = MemberProfiles(host, profile)
+        self.member_changes = MemberChanges(host, self.proposer, timeout, limits.members, self.profiles.advertiser_of)
         self.retention = Retention(
             machine,
             self.read_locally,
@@ -198,12 +198,12 @@ class Server:
         self.kv.deletions.end_period()
         self.traffic.log.end_period()
         self._token_exchange.cancel()
-        self.directory.cancel()
+        self.profiles.cancel()
 
     @property
     def wants_commits(self) -> bool:
         """Whether the leader should send this member every entry and commit index at once."""
-        return self.watches.is_needed or self.backend.wants_commits
+        return self.watches.is_needed or self.proposer.wants_commits
 
     def read_locally(self, read: Callable[[StateMachine], T]) -> T | None:
         """Read this member's state, and wait for the result. Returns None if the node is stopping, or if the replica
@@ -239,14 +239,14 @@ class Server:
             self._write_as_member(operation, lambda _: self._pending.discard(operation))
 
     def _write_as_member(self, operation: Operation, done: Callable[[object], None]) -> None:
-        self.backend.write(operation, self.callers.this_member().revision, done)
+        self.proposer.write(operation, self.callers.this_member().revision, done)
 
     # ---- regular work ------------------------------------------------------------------------------------------------
 
     def applied(self) -> None:
         """Notify the watches if the state has changed. Called under the replica's lock, after each of its rounds, and
         before the history drops changes, because the watches may not have received them yet."""
-        self.admission.follow_start()
+        self.serving_state.follow_start()
         revision = self._machine.revision
         if revision != self._revision:
             self.waits.follow(self._machine)
@@ -267,14 +267,14 @@ class Server:
     @property
     def has_work(self) -> bool:
         """Whether something waits for a retry or a timeout, so that `tick` has to be called often."""
-        parts = self.backend, self.link, self.kv.ranges, self.waits
+        parts = self.proposer, self.link, self.kv.ranges, self.waits
         return any(part.has_work for part in parts) or bool(self.locks.retries) or self.sorter.has_waiting
 
     def tick(self) -> None:
         """Repeat what has failed, and end what has timed out. Called at each tick of the `ticker`."""
         if clock.now() < self.grace_period_end:
             return
-        self.backend.tick()
+        self.proposer.tick()
         self.kv.ranges.tick()
         self.kv.deletions.tick()
         self.traffic.tick()
@@ -283,8 +283,8 @@ class Server:
         self.space.tick()
         self.link.tick()
         self._token_exchange.tick()
-        self.directory.tick()
-        state = self.admission.state
+        self.profiles.tick()
+        state = self.serving_state.state
         if state is State.REMOVED:
             self._fail_all(SERVER_STOPPED)
         elif state is State.HUNG:
@@ -299,7 +299,7 @@ class Server:
     def _fail_all(self, failure: RpcError) -> None:
         self.locks.fail_all(failure)
         self.kv.ranges.fail_waiting(failure)
-        self.backend.fail_all(failure)
+        self.proposer.fail_all(failure)
 
     # ---- for the parts -----------------------------------------------------------------------------------------------
 

@@ -237,7 +237,7 @@ def _warn_of_unused_password(node: NodeRuntime, stopping: threading.Event) -> No
     variable = next(filter(os.environ.get, ("RAFTKV_PASSWORD", "RAFTKV_PASSWORD_FILE")), None)
     if variable is None:
         return
-    while not (node.server.admission.is_serving and node.server.callers.is_open):
+    while not (node.server.serving_state.is_serving and node.server.callers.is_open):
         if stopping.wait(_PASSWORD_CHECK_S):
             return
     log.warning(

@@ -116,7 +116,7 @@ ACCESS = [
     ),
     _mutant(
         "a call goes on if its user loses the right while it begins",
-        *(_GUARD, "Guard.keep_checking", "check()  # only after", "pass  # only after"),
+        *(_GUARD, "Authenticator.keep_checking", "check()  # only after", "pass  # only after"),
         _TEST_GUARD,
     ),
     _mutant(

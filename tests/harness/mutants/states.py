@@ -54,27 +54,27 @@ STATES = [
     ),
     one_change(
         "a member with a vote serves before it has caught up",
-        *(_STATES, "Admission._state_of", "status.has_caught_up and status.has_vote", "status.has_vote"),
+        *(_STATES, "ServingState._state_of", "status.has_caught_up and status.has_vote", "status.has_vote"),
         _STATES_TESTS,
     ),
     one_change(
         "a member that catches up serves like a learner",
-        *(_STATES, "Admission._state_of", "if status.has_caught_up:", "if status.last_log_index:"),
+        *(_STATES, "ServingState._state_of", "if status.has_caught_up:", "if status.last_log_index:"),
         _STATES_TESTS,
     ),
     one_change(
         "a removed member serves",
-        *(_STATES, "Admission._state_of", "if status.is_removed:", "if False:"),
+        *(_STATES, "ServingState._state_of", "if status.is_removed:", "if False:"),
         _STATES_TESTS,
     ),
     one_change(
         "a method without a kind is served",
-        *(_GATE, "Gate.__init__", "not in (Kind.PROBE, Kind.PEER)", "not in (Kind.PROBE, Kind.PEER, None)"),
+        *(_GATE, "StateGate.__init__", "not in (Kind.PROBE, Kind.PEER)", "not in (Kind.PROBE, Kind.PEER, None)"),
         _GATE_TESTS,
     ),
     one_change(
         "open streams outlive the state that served them",
-        *(_GATE, "Gate.tick", "fail_call(call, verdict)", "pass"),
+        *(_GATE, "StateGate.tick", "fail_call(call, verdict)", "pass"),
         _GATE_TESTS,
     ),
     one_change(

@@ -210,18 +210,18 @@ class Simulation:
         return entries + sum(client.left for client in self.clients) + programs
 
     def _is_at_rest(self) -> bool:
-        belonging = self._belonging()
-        statuses = [member.replica.status() for member in belonging if member.replica is not None]
+        bootstrap = self._belonging()
+        statuses = [member.replica.status() for member in bootstrap if member.replica is not None]
         return (
             all_done(self.clients)
             and not (self.etcd and self.etcd.waiting)
             and not (self.machines and self.machines.waiting)
             and self._has_settled_members()
-            and len(statuses) == len(belonging)
+            and len(statuses) == len(bootstrap)
             and len({status.applied_index for status in statuses}) == 1
             and all(status.last_log_index == status.applied_index for status in statuses)
             and any(status.serving for status in statuses)
-            and not any(member.has_callers for member in belonging)  # others may never hear who leads
+            and not any(member.has_callers for member in bootstrap)  # others may never hear who leads
         )
 
     def _belonging(self) -> list[Member]:

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from raftkv.common.rpc import StatusCode
 from raftkv.common.rpc.call import AnyCall, at_end, fail_call
 from raftkv.common.rpc.counting.address_limit import AddressLimit
-from raftkv.common.rpc.counting.limits import SMALL_REQUEST_BYTES, TOO_MUCH, GateTicket, RequestGate
+from raftkv.common.rpc.counting.limits import SMALL_REQUEST_BYTES, TOO_MUCH, GateTicket, LargeRequestLimiter
 from raftkv.common.rpc.counting.reserve import UserReserve
 from raftkv.common.rpc.errors import RpcError, no_effect
 from raftkv.common.rpc.sockets.accounts import Account
@@ -50,7 +50,7 @@ class Calls:
         queue_timeout_s: float = math.inf,
         user_of: Callable[[AnyCall], str] | None = None,
         connections: AddressLimit | None = None,
-        gate: RequestGate | None = None,
+        gate: LargeRequestLimiter | None = None,
     ) -> None:
         """At most `limit` calls are processed at the same time, and `max_waiting` more may wait. `too_many` is the text
         of a refusal. If calls may wait, `submit` gets the function that starts them, and has to call it in the thread
@@ -205,7 +205,7 @@ class Calls:
                 waiting.handler(waiting.data, call)
 
 
-def _pass_gate(gate: RequestGate, handler: Handler, data: bytes, call: AnyCall) -> None:
+def _pass_gate(gate: LargeRequestLimiter, handler: Handler, data: bytes, call: AnyCall) -> None:
     """Process a request when the gate admits it. Its ticket is returned at the end of the call."""
     ticket = GateTicket(len(data), len(data), True, partial(handler, data, call))
     if not gate.enter(ticket):

@@ -16,9 +16,10 @@ _LONGEST_S: Final = 3600.0
 """How far ahead `Deadlines` stores exact deadlines. A call with a later deadline is stored at this distance, and added
 again when that time has come."""
 SMALL_REQUEST_BYTES: Final = 4096
-"""A complete request up to this size passes the `RequestGate` at once. The limit on calls bounds such requests."""
+"""A complete request up to this size passes the `LargeRequestLimiter` at once. The limit on calls bounds such
+requests."""
 _ALWAYS_ADMITTED: Final = 2
-"""The `RequestGate` admits this many requests however large they are."""
+"""The `LargeRequestLimiter` admits this many requests however large they are."""
 _RECENT_S: Final = 1.0
 """The time constant with which a `Loan` forgets the bytes that have arrived."""
 _LARGEST_LOAN: Final = 8 << 20
@@ -66,7 +67,7 @@ class Arriving:
 
 
 class GateTicket:
-    """A request's place at the `RequestGate`."""
+    """A request's place at the `LargeRequestLimiter`."""
 
     __slots__ = ("buffered", "is_admitted_at_once", "is_complete", "size", "start")
 
@@ -81,7 +82,7 @@ class GateTicket:
 
 
 class Loan:
-    """The part of a stream's flow-control window that it has borrowed from the `RequestGate`."""
+    """The part of a stream's flow-control window that it has borrowed from the `LargeRequestLimiter`."""
 
     __slots__ = ("recent_bytes", "resized_at", "size")
 
@@ -91,7 +92,7 @@ class Loan:
         self.resized_at = 0.0
 
 
-class RequestGate:
+class LargeRequestLimiter:
     """Lets the large requests of clients take turns on a node with little memory. Safe from any thread.
 
     A request passes the gate twice. When its size is known, it needs a ticket to *arrive*. Until then its client has to
@@ -268,5 +269,5 @@ class Limits:
     """The most calls that a connection may have at the same time."""
     arriving: Arriving
     deadlines: Deadlines
-    gate: RequestGate | None = None
+    gate: LargeRequestLimiter | None = None
     """None on a machine with much memory."""

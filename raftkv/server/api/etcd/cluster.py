@@ -31,9 +31,9 @@ class ClusterService:
     def __init__(self, server: Server, has_tls: bool) -> None:
         """`has_tls`: clients need TLS."""
         self._host = server.host
-        self._backend = server.backend
+        self._proposer = server.proposer
         self._changes = server.member_changes
-        self._directory = server.directory
+        self._directory = server.profiles
         self._rules = server.limits.members
         self._in_background = in_background(server.run_in_background)
         self._scheme = "https" if has_tls else "http"
@@ -42,7 +42,7 @@ class ClusterService:
     @stepwise
     def member_list(self, request: rpc.MemberListRequest, caller: Caller) -> Steps[object]:
         if request.linearizable:
-            yield partial(self._backend.read, lambda _: None, None)
+            yield partial(self._proposer.read, lambda _: None, None)
         return rpc.MemberListResponse(**self._response_fields())
 
     @stepwise
@@ -110,7 +110,7 @@ class ClusterService:
         """Wait until this member has applied all that is committed, and fail unless the caller may still change the
         members. The leader trusts this member, and a change carries no auth revision that the state machine could
         refuse."""
-        yield partial(self._backend.read, lambda _: None, caller)
+        yield partial(self._proposer.read, lambda _: None, caller)
         Authorization(caller, [Administer()]).check()
 
     def _would_end_tls(self, url: str) -> bool:
@@ -139,7 +139,7 @@ class ClusterService:
         return self._rules.scheme_of(id, address, self._host.state.schemes)
 
     def _response_fields(self) -> dict[str, Any]:
-        return {"header": self._backend.header(), "members": self._members()}
+        return {"header": self._proposer.header(), "members": self._members()}
 
     def _members(self) -> list[rpc.Member]:
         # The configuration may be newer than `membership`: after a change, the replica serves the waiting reads, such

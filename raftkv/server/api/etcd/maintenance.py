@@ -44,7 +44,7 @@ class Maintenance:
         self._rules = server.limits.members
         self._version = server.limits.etcd_version
         self._timeout = server.limits.call_timeout
-        self._backend = server.backend
+        self._proposer = server.proposer
         self._kv = server.kv
         self._read_locally = server.read_locally
         self._in_background = in_background(server.run_in_background)
@@ -60,7 +60,7 @@ class Maintenance:
         errors += [f"memberID:{member} alarm:{alarm_name(kind)} " for member, kind in alarms]
         respond(
             rpc.StatusResponse(
-                header=self._backend.header(machine.revision),
+                header=self._proposer.header(machine.revision),
                 version=self._version,
                 dbSize=size,
                 dbSizeInUse=size,
@@ -77,7 +77,7 @@ class Maintenance:
 
     def defragment(self, _: rpc.DefragmentRequest, caller: Caller, respond: Respond) -> None:
         """There is nothing to do: the state is in memory, and snapshots have no gaps."""
-        respond(rpc.DefragmentResponse(header=self._backend.header()))
+        respond(rpc.DefragmentResponse(header=self._proposer.header()))
 
     @stepwise
     def move_leader(self, request: rpc.MoveLeaderRequest, caller: Caller) -> Steps[object]:
@@ -96,7 +96,7 @@ class Maintenance:
                 return failures.BAD_TRANSFEREE
             if not isinstance(outcome, Transferred):
                 return failures.NOT_LEADER if isinstance(outcome, NotLeader) else failures.TIMED_OUT
-        return rpc.MoveLeaderResponse(header=self._backend.header())
+        return rpc.MoveLeaderResponse(header=self._proposer.header())
 
     def downgrade(self, _: rpc.DowngradeRequest, caller: Caller, respond: Respond) -> None:
         respond(failures.INVALID_DOWNGRADE)
@@ -123,7 +123,7 @@ class Maintenance:
         """etcd returns the hash of the whole database here. This server returns the same as for HashKV."""
         contents = yield from self._copy_state(0, caller)
         yield self._in_background
-        return rpc.HashResponse(hash=hash_of(contents), header=self._backend.header())
+        return rpc.HashResponse(hash=hash_of(contents), header=self._proposer.header())
 
     @stepwise
     def hash_kv(self, request: rpc.HashKVRequest, caller: Caller) -> Steps[object]:
@@ -133,7 +133,7 @@ class Maintenance:
             hash=hash_of(contents),
             compact_revision=to_etcd(contents.history.compacted),
             hash_revision=to_etcd(contents.revision),
-            header=self._backend.header(),
+            header=self._proposer.header(),
         )
 
     def _copy_state(self, revision: int, caller: Caller) -> Steps[Any]:
@@ -145,11 +145,11 @@ class Maintenance:
 
         if self._host.status().leader_id:
             try:
-                return (yield partial(self._backend.read, copy, caller))
+                return (yield partial(self._proposer.read, copy, caller))
             except RpcError as error:
                 if error.kind not in _LEADER_LOST:
                     raise
-        return (yield partial(self._backend.read, copy, caller, serializable=True))
+        return (yield partial(self._proposer.read, copy, caller, serializable=True))
 
     def snapshot(self, *_: object) -> Generator[Message, None, None]:
         """Yield the state as a database file of etcd, in pieces, and its checksum at the end."""
@@ -159,7 +159,7 @@ class Maintenance:
         if any(len(name.encode()) > MAX_KEY_BYTES for name in (*contents.auth.users, *contents.auth.roles)):
             problem = f"etcd can't store the name of a user or role with more than {MAX_KEY_BYTES} bytes"
             raise RpcError(StatusCode.FAILED_PRECONDITION, f"{problem}: delete it, or use raftkv's BACKUP")
-        header = self._backend.header(contents.revision)
+        header = self._proposer.header(contents.revision)
         remaining, pages = encode_database(lambda: _buckets_of(contents))
         digest = hashlib.sha256()
         for blob in _blobs_of(pages):

@@ -9,7 +9,7 @@ from raftkv.common.protocol.checks import check_request
 from raftkv.common.rpc.call import AnyCall, at_end, fail_call
 from raftkv.common.rpc.errors import RpcError
 from raftkv.core.state.etcd.responses import LargeResponse
-from raftkv.server.api.authenticator import Guard, refusal_of
+from raftkv.server.api.authenticator import Authenticator, refusal_of
 from raftkv.server.api.call_meter import CallMeter
 from raftkv.server.api.etcd.large_responses import LargeResponseSender, stream_message
 from raftkv.server.services.auth.authorize import Authorization, serve_authorized
@@ -33,7 +33,9 @@ up the limit of concurrent calls, and an Unlock would have to wait for them."""
 class UnaryMethod:
     """Serves the calls of a method with one request and one response."""
 
-    def __init__(self, path: str, method: Method, server: Server, guard: Guard, large: LargeResponseSender) -> None:
+    def __init__(
+        self, path: str, method: Method, server: Server, authenticator: Authenticator, large: LargeResponseSender
+    ) -> None:
         self._path = path
         self._method = method
         self._kind = kind_of_method(path)
@@ -42,7 +44,7 @@ class UnaryMethod:
         self._large = large
         self._is_streamed = path == RANGE_STREAM
         self._max_txn_ops = server.limits.max_txn_ops
-        self._guard = guard
+        self._authenticator = authenticator
         self._is_open = path in _OPEN
         self._is_long = path in LONG
 
@@ -68,14 +70,14 @@ class UnaryMethod:
             if self._path != LOGIN or self._callers.needs_init:
                 self._callers.admit(credentials)
         elif self._is_open and self._path != LOGIN and self._callers.refusal(credentials, reads_data=False):
-            self._guard.identify(self._path, call)
+            self._authenticator.identify(self._path, call)
         if self._is_open or not has_users:
             # Record only the name of an existing user: any other name may be a password.
             if self._path == LOGIN and request.name in self._callers.state.auth.users:
                 meter.user = request.name
             meter.end_with_call()
             if self._is_long:
-                self._guard.keep_requiring(self._path, call, self._callers.unchecked)
+                self._authenticator.keep_requiring(self._path, call, self._callers.unchecked)
             self._begin(call, request, self._callers.unchecked, respond)
         else:
             self._begin_checked(call, request, respond, meter)
@@ -87,9 +89,9 @@ class UnaryMethod:
             meter.user = self._callers.name_for_limits(cast(Any, call))
             meter.end_with_call()
             raise
-        caller = self._guard.identify(self._path, call)
+        caller = self._authenticator.identify(self._path, call)
         if self._is_long:
-            self._guard.keep_requiring(self._path, call, caller, permissions_of(request))
+            self._authenticator.keep_requiring(self._path, call, caller, permissions_of(request))
         authorization = Authorization(caller, permissions_of(request))
         meter.caller = caller
         meter.permissions = authorization.permissions

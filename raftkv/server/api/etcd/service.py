@@ -10,7 +10,7 @@ from google.protobuf.message import Message
 from raftkv.common.protocol import status_login
 from raftkv.common.rpc.call import AnyCall, Call, Receiver, at_end
 from raftkv.common.rpc.errors import RpcError
-from raftkv.server.api.authenticator import Guard
+from raftkv.server.api.authenticator import Authenticator
 from raftkv.server.api.call_meter import CallMeter, origin_of
 from raftkv.server.api.etcd.checked_watch_stream import CheckedWatchStream
 from raftkv.server.api.etcd.cluster import ClusterService
@@ -44,20 +44,20 @@ _WATCH: Final = "/etcdserverpb.Watch/Watch"
 
 
 class EtcdApi:
-    def __init__(self, server: Server, guard: Guard, listener: Listener) -> None:
+    def __init__(self, server: Server, authenticator: Authenticator, listener: Listener) -> None:
         self._server = server
-        self._guard = guard
+        self._authenticator = authenticator
         self._listener = listener
         self._cluster = ClusterService(server, listener.has_tls)
         self._maintenance = Maintenance(server)
         self.large_responses = large = LargeResponseSender(server.response_budget, listener.pool("responses"))
-        self._status_login = UnaryMethod(LOGIN, server.users.authenticate_for_status, server, guard, large)
+        self._status_login = UnaryMethod(LOGIN, server.users.authenticate_for_status, server, authenticator, large)
 
         methods = listener.methods
         loop = listener.client_loop
         for name, (request_type, method) in self._unary_methods().items():
             path = f"/{name}"
-            unary = UnaryMethod(path, method, server, guard, large)
+            unary = UnaryMethod(path, method, server, authenticator, large)
             calls = listener.logins if path == LOGIN else listener.long_calls if path in LONG else listener.calls
             kind = "server_stream" if path == RANGE_STREAM else "unary"
             respond = partial(self._log_in, unary) if path == LOGIN else unary.respond
@@ -114,9 +114,9 @@ class EtcdApi:
         (self._status_login if is_local else ordinary).respond(request, call)
 
     def _begin_keep_alive(self, call: Call) -> Receiver:
-        caller = self._guard.identify(_KEEP_ALIVE, call)
+        caller = self._authenticator.identify(_KEEP_ALIVE, call)
         if caller.is_unchecked:
-            self._guard.keep_requiring(_KEEP_ALIVE, call, caller)
+            self._authenticator.keep_requiring(_KEEP_ALIVE, call, caller)
         # Let a stopping member wait for the first response. Clients reopen a long-lived stream when a member stops, but
         # not the stream of a single renewal (KeepAliveOnce).
         has_responded = self._listener.await_first_response(call)
@@ -141,21 +141,21 @@ class EtcdApi:
 
     def _begin_observe(self, call: Call) -> Receiver:
         """Serve a call of Observe. The call's first request stays pending until it fails, so `OrderedStreamHandler`
-        begins no second request. A second request would replace the permissions that the guard checks."""
-        caller = self._guard.identify(_OBSERVE, call)
+        begins no second request. A second request would replace the permissions that the authenticator checks."""
+        caller = self._authenticator.identify(_OBSERVE, call)
 
         def send(response: elections.LeaderResponse, sent: Respond) -> None:
             call.send(response.SerializeToString(), lambda: sent(None))
 
         def observe(request: elections.LeaderRequest, fail: Respond) -> None:
-            self._guard.keep_requiring(_OBSERVE, call, caller, permissions_of(request))
+            self._authenticator.keep_requiring(_OBSERVE, call, caller, permissions_of(request))
             at_end(call, self._server.locks.observe(request, send, fail).give_up)
 
         return OrderedStreamHandler(call, limited(elections.LeaderRequest, self._server.limits), observe)
 
     def _begin_watch(self, call: Call) -> Receiver:
         hub = self._server.watches
-        header = self._server.backend.header
+        header = self._server.proposer.header
         callers = self._server.callers
         record = self._record_while_open(call) if call.account.is_limited else None
         request_type = limited(rpc.WatchRequest, self._server.limits)
@@ -163,11 +163,11 @@ class EtcdApi:
         if callers.state.auth.enabled:
             traffic = self._server.traffic
             stream = checked = CheckedWatchStream(hub, header, call, callers, traffic, record, request_type)
-            self._guard.keep_checking(call, checked.check_soon)
+            self._authenticator.keep_checking(call, checked.check_soon)
         else:
-            self._guard.admit(call)
+            self._authenticator.admit(call)
             stream = WatchStream(hub, header, call, record, request_type)
-            self._guard.keep_requiring(_WATCH, call, callers.unchecked)
+            self._authenticator.keep_requiring(_WATCH, call, callers.unchecked)
         at_end(call, stream.over)
         return stream
 
@@ -179,5 +179,7 @@ class EtcdApi:
         return record
 
     def _admit_snapshot(self, call: Call) -> None:
-        self._guard.keep_requiring(_SNAPSHOT, call, self._guard.identify(_SNAPSHOT, call), [Administer()])
+        self._authenticator.keep_requiring(
+            _SNAPSHOT, call, self._authenticator.identify(_SNAPSHOT, call), [Administer()]
+        )
         self._listener.long_calls.admit(call)

@@ -27,7 +27,7 @@ def of_activity(server: Server, tallies: Mapping[str, Tally]) -> Iterator[Metric
         yield metric(name, succeeded("KV/Range", "KV/RangeStream"))
     transactions = applied.transactions + server.kv.read_transactions
     yield metric("etcd_mvcc_txn_total", transactions)
-    yield metric("etcd_server_read_indexes_failed_total", server.backend.failed_read_indexes)
+    yield metric("etcd_server_read_indexes_failed_total", server.proposer.failed_read_indexes)
     promoted = succeeded("Cluster/MemberPromote")
     yield metric("etcd_server_learner_promote_successes", promoted)
     yield metric("etcd_debugging_auth_revision", server.host.state.auth.revision)

@@ -48,7 +48,7 @@ class Observation:
         self._schedules = server.schedules
         self._space = server.space
         self._diagnose = diagnose
-        self._observer = Observer(server.directory.client_addresses, self._ask)
+        self._observer = Observer(server.profiles.client_addresses, self._ask)
         self.close = self._observer.close
         self.pages = {
             "/": self._show_page,

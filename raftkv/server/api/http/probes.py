@@ -34,8 +34,8 @@ class Probes:
     def __init__(self, server: Server, results: HealthChecks) -> None:
         self._results = results
         self._host = server.host
-        self._backend = server.backend
-        self._admission = server.admission
+        self._proposer = server.proposer
+        self._serving_state = server.serving_state
         self.pages: dict[str, Handle] = {"/health": self._serve_health}
         for path, names in _PROBES.items():
             self.pages[path] = partial(self._serve_probe, names)
@@ -61,9 +61,9 @@ class Probes:
             return durability.NO_MAJORITY
         # Kubernetes restarts a member whose serializable check fails, which must not interrupt a repair.
         kind = Kind.STATUS if is_local else Kind.LINEARIZABLE_READ
-        if refusal := self._admission.refusal(kind, requires_leader=not is_local):
+        if refusal := self._serving_state.refusal(kind, requires_leader=not is_local):
             return refusal.details
-        alarms = yield partial(self._backend.read, lambda machine: {*machine.alarms}, None, serializable=is_local)
+        alarms = yield partial(self._proposer.read, lambda machine: {*machine.alarms}, None, serializable=is_local)
         names = map(alarm_name, sorted({kind for _, kind in alarms}))
         return ", ".join(f"ALARM {name}" for name in names if name not in options.get("exclude", []))
 
@@ -93,15 +93,15 @@ class Probes:
         status = self._host.status()
         if name == "non_learner":
             return "" if status.has_vote else NOT_FOR_LEARNERS.details
-        if probe == "readyz" and self._admission.state is State.HUNG:  # each read would wait for its timeout
+        if probe == "readyz" and self._serving_state.state is State.HUNG:  # each read would wait for its timeout
             return DISK_HANGS.details
         is_local = name != "linearizable_read"
         if not is_local:
             # Ask for the verdict on a local read, since a learner is refused linearizable ones. As in etcd, a learner
             # has to pass this check, and to fail only `non_learner`.
-            if refusal := self._admission.refusal(Kind.LOCAL_READ, requires_leader=True):
+            if refusal := self._serving_state.refusal(Kind.LOCAL_READ, requires_leader=True):
                 return refusal.details
             if wait_ms := status.lease_wait_ms:
                 return f"this leader waits {wait_ms} ms more until the lease of an earlier leader has ended"
-        has_alarm = yield partial(self._backend.read, is_corrupt, None, serializable=is_local)
+        has_alarm = yield partial(self._proposer.read, is_corrupt, None, serializable=is_local)
         return "alarm activated: CORRUPT" if has_alarm and name == "data_corruption" else ""

@@ -76,8 +76,8 @@ class HttpApi:
 
     def _own_addresses(self) -> list[str]:
         addresses = self._server.host.membership.addresses
-        directory = self._server.directory
-        endpoints = [each for member in addresses for each in directory.endpoints_of(member) if not each.is_unix]
+        profiles = self._server.profiles
+        endpoints = [each for member in addresses for each in profiles.endpoints_of(member) if not each.is_unix]
         return [*addresses.values(), *(each.address for each in endpoints)]
 
     def _handler_at(self, port: Port, has_tls: bool) -> Handle:
@@ -124,7 +124,7 @@ class HttpApi:
             response.respond(404, b"404 page not found\n", "text/plain")
         elif request.method not in ("GET", "HEAD"):
             response.refuse_method("GET, HEAD", b"Method Not Allowed\n", "text/plain")
-        elif (refusal := self._server.admission.refusal(kind)) is not None:
+        elif (refusal := self._server.serving_state.refusal(kind)) is not None:
             response.respond(503, json.dumps({"error": refusal.details}).encode())
         elif request.path not in _WITHOUT_USER or self._admit(request, response):
             page(request, response)

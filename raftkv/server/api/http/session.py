@@ -11,7 +11,7 @@ from typing import Final, NamedTuple, Protocol
 import h11
 
 from raftkv.common.rpc.connection import ServerConnection
-from raftkv.common.rpc.counting.limits import TOO_MUCH, GateTicket, RequestGate
+from raftkv.common.rpc.counting.limits import TOO_MUCH, GateTicket, LargeRequestLimiter
 from raftkv.common.rpc.sockets.accounts import Account
 from raftkv.common.rpc.sockets.sources import Source
 
@@ -266,7 +266,7 @@ class Http1Connection:
             elif isinstance(event, h11.EndOfMessage):
                 self._respond()
 
-    def _take_ticket(self, gate: RequestGate, size: int) -> bool:
+    def _take_ticket(self, gate: LargeRequestLimiter, size: int) -> bool:
         """Queue a large request at the gate, and pause the connection until it is admitted. Returns False if it is
         refused."""
         ticket = GateTicket(min(size, self._max_body_bytes), min(size, _PAUSED_BYTES), False, self._resume)

@@ -228,7 +228,7 @@ class UnaryCall(NativeRequests):
         self, data: str = "", results: Sequence[wire.OperationResult] = (), values: Sequence[bytes] = ()
     ) -> wire.ServeClientReply:
         me = self.context.host.membership.me
-        address = self.context.server.directory.client_address(me)
+        address = self.context.server.profiles.client_address(me)
         return wire.ServeClientReply(
             success=True, data=data, leader_id=me, leader_address=address, results=results, values=values
         )
@@ -245,5 +245,5 @@ class UnaryCall(NativeRequests):
 
     def _redirect(self, leader_id: int) -> wire.ServeClientReply:
         """The response if this member does not lead: nothing has been done. `leader_id` is 0 if none is known."""
-        address = self.context.server.directory.client_address(leader_id)
+        address = self.context.server.profiles.client_address(leader_id)
         return wire.ServeClientReply(success=False, leader_id=leader_id, leader_address=address)

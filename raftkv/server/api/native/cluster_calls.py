@@ -50,7 +50,7 @@ class ClusterCalls:
         machine = self._host.state
         reply = status_for_peers(membership, status)
         if not claims_membership(call.request):
-            self._server.directory.for_clients([*reply.members])
+            self._server.profiles.for_clients([*reply.members])
             del reply.former_peers[:]
         details = wire.StatusReply(
             term=status.term,
@@ -73,7 +73,7 @@ class ClusterCalls:
             view=self._host.monitor.view(request.view) if request.HasField("view") else b"",
             reachability=None if call.is_member or claims_membership(call.request) else self._reachability(),
             token_uses=self._token_uses(request.tokens_used_within_ms, call),
-            awaits_init=self._server.admission.state is State.WAITING,
+            awaits_init=self._server.serving_state.state is State.WAITING,
             disk=self._host.monitor.describe_disk(),
         )
         reply.MergeFrom(details)
@@ -100,7 +100,7 @@ class ClusterCalls:
         return wire.TransferLeadershipReply(
             success=isinstance(outcome, Transferred),
             leader_id=outcome.leader_id,
-            leader_address=self._server.directory.client_address(outcome.leader_id),
+            leader_address=self._server.profiles.client_address(outcome.leader_id),
         )
 
     def change_membership(self, request: wire.ChangeMembershipRequest, call: Call) -> wire.ChangeMembershipReply:
@@ -120,7 +120,7 @@ class ClusterCalls:
                 raise RpcError(StatusCode.UNAVAILABLE, f"{reason}; {_UNKNOWN}")
             case _:
                 raise RpcError(StatusCode.DEADLINE_EXCEEDED, f"no response from a quorum in time; {_UNKNOWN}")
-        address = self._server.directory.client_address(leader_id)
+        address = self._server.profiles.client_address(leader_id)
         return wire.ChangeMembershipReply(success=success, leader_id=leader_id, leader_address=address)
 
 

@@ -10,7 +10,7 @@ from typing import Final
 from raftkv.common.rpc import StatusCode
 from raftkv.common.rpc.call import Call, at_end, fail_call
 from raftkv.common.rpc.errors import RpcError
-from raftkv.server.api.authenticator import Guard, check_authorization
+from raftkv.server.api.authenticator import Authenticator, check_authorization
 from raftkv.server.api.listener import Listener
 from raftkv.server.peers.transport.status_poll import status_for_peers
 from raftkv.server.services.auth.authorize import Authorization
@@ -24,14 +24,14 @@ _SILENCE_S: Final = 4.0
 
 
 class FoundingCalls:
-    def __init__(self, server: Server, guard: Guard, listener: Listener) -> None:
+    def __init__(self, server: Server, authenticator: Authenticator, listener: Listener) -> None:
         self._host = server.host
         self._is_enabled = server.limits.needs_init
-        self._guard = guard
+        self._authenticator = authenticator
         listener.methods.unary(_PATH, wire.FoundRequest, self._serve, None, listener.calls, listener.client_loop)
 
     def _serve(self, request: wire.FoundRequest, call: Call) -> None:
-        check_authorization(_PATH, Authorization(self._guard.identify(_PATH, call), [Administer()]))
+        check_authorization(_PATH, Authorization(self._authenticator.identify(_PATH, call), [Administer()]))
         # Without the setting FOUNDING = init, and without users, any client passes for the administrator, so this node
         # can't vouch for the caller.
         if not self._is_enabled:

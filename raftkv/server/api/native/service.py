@@ -10,7 +10,7 @@ from google.protobuf.message import Message
 
 from raftkv.common.rpc.call import Call, Receiver, at_end
 from raftkv.common.rpc.methods import BlockingStream
-from raftkv.server.api.authenticator import Guard, check_authorization
+from raftkv.server.api.authenticator import Authenticator, check_authorization
 from raftkv.server.api.call_meter import CallMeter
 from raftkv.server.api.certificates import describe_certificates
 from raftkv.server.api.listener import Listener
@@ -39,7 +39,7 @@ class NativeApi:
     def __init__(
         self,
         server: Server,
-        guard: Guard,
+        authenticator: Authenticator,
         listener: Listener,
         reachability: Callable[[], wire.Reachability | None] = lambda: None,
     ) -> None:
@@ -48,7 +48,7 @@ class NativeApi:
         self.streams: set[ClientStream] = set()
         self._callers = server.callers
         self._tokens = server.tokens
-        self._guard = guard
+        self._authenticator = authenticator
         self._listener = listener
         self._cluster = cluster = ClusterCalls(server, reachability)
         self._backups = Backups(server.host, server.limits.call_timeout)
@@ -80,12 +80,12 @@ class NativeApi:
 
     def _register_for_root(self, name: str, request_type: type[Message], handler: Callable[[Any, Call], Any]) -> None:
         path = f"/RaftNode/{name}"
-        guard = self._guard
+        authenticator = self._authenticator
         listener = self._listener
 
         def respond_to_root(request: Message, call: Call) -> Any:
             meter = CallMeter(self.context.server.traffic, call, kind_of_method(path), request)
-            meter.caller = guard.identify(path, call)
+            meter.caller = authenticator.identify(path, call)
             meter.end_with_call()
             check_authorization(path, Authorization(meter.caller, [Administer()]))
             reply = handler(request, call)
@@ -100,7 +100,7 @@ class NativeApi:
         if self._callers.is_joining(call) and request in _OF_JOINING:
             self._callers.admit_member(call, is_joining=True)
             return self._callers.this_member()
-        return self._guard.identify(path, call)
+        return self._authenticator.identify(path, call)
 
     def _serve_client(self, request: wire.ServeClientRequest, call: Call) -> None:
         client_calls.UnaryCall(self.context, call, self._identify(client_calls.PATH, request, call), request).serve()
@@ -133,11 +133,11 @@ class NativeApi:
         return bool(callers.refusal(call)) and not callers.is_joining(call)
 
     def _begin_stream(self, call: Call) -> Receiver:
-        caller = self._guard.identify(stream_requests.PATH, call)
+        caller = self._authenticator.identify(stream_requests.PATH, call)
         check_cluster(self.context.host, call)
         self._listener.streams.admit(call)
         if caller.is_unchecked:
-            self._guard.keep_requiring(stream_requests.PATH, call, caller)
+            self._authenticator.keep_requiring(stream_requests.PATH, call, caller)
         status = partial(self._cluster.status, wire.StatusRequest(), call)
         stream = stream_requests.StreamRequests(self.context, call, caller, status).stream
         self.streams.add(stream)
@@ -145,7 +145,7 @@ class NativeApi:
         return stream
 
     def _admit_backup(self, call: Call) -> None:
-        self._guard.keep_requiring(_BACKUP, call, self._guard.identify(_BACKUP, call), [Administer()])
+        self._authenticator.keep_requiring(_BACKUP, call, self._authenticator.identify(_BACKUP, call), [Administer()])
         self._backup_count.admit(call)
 
     def _back_up(self, requests: BlockingStream, _: Call) -> Generator[Message, None, None]:

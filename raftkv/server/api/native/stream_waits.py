@@ -38,7 +38,7 @@ class StreamWaits:
         self._waiters: dict[int, tuple[Waiter, int]] = {}
         """Token -> the waiter and its part of the budget. Guarded by the replica's lock."""
         stream.waits = self._waiters
-        at_end(call, lambda: self._server.backend.run_locked(lambda _: self._end([*self._waiters])))
+        at_end(call, lambda: self._server.proposer.run_locked(lambda _: self._end([*self._waiters])))
 
     def wait(self, request: wire.WaitRequest, caller: Caller, respond: Respond) -> None:
         def begin(_: StateMachine) -> wire.WaitResponse:
@@ -46,7 +46,7 @@ class StreamWaits:
             revision = self._begin(request.token, request.name, request.lease, request.is_shared) if request.name else 0
             return wire.WaitResponse(revision=revision, min_lease_ttl=self._server.leases.min_ttl)
 
-        self._server.backend.read_as_leader(begin, respond)
+        self._server.proposer.read_as_leader(begin, respond)
 
     def applied(self, batch: bytes, results: Sequence[Result]) -> None:
         """Begin the waits of a batch. Call this with the replica's lock."""

@@ -24,7 +24,7 @@ from raftkv.server.node.monitors.deployment import describe_deployment
 from raftkv.server.node.monitors.disk_monitor import DiskMonitor
 from raftkv.server.node.monitors.recent import LATEST_S, RECENT_S, Histograms, RecentCounts
 from raftkv.server.node.ports import correct_port
-from raftkv.server.node.sizing.sizer import Fitting
+from raftkv.server.node.sizing.sizer import Sizer
 from raftkv.server.peers.registry import PeerRegistry
 from raftkv.server.peers.snapshot.sender import SnapshotSenders
 from raftkv.server.services.auth.strangers import Strangers
@@ -46,7 +46,7 @@ class Monitor:
     now: Callable[[], float]
     storage: LogStorage
     disk: DiskMonitor
-    fitting: Fitting
+    sizer: Sizer
     replica: Replica
     checks: ChecksThread
     listener: Listener
@@ -93,8 +93,8 @@ class Monitor:
             *measurements.of_disk(self.storage, self.replica.snapshots),
             measurements.of_stall(self.disk.describe()),
             *self._space.collect(),
-            *measurements.of_limits(self.fitting.limits.fitted if self.server.host.is_leader else FittedLimits()),
-            measurements.of_overhead(self.fitting.monitor.budget),
+            *measurements.of_limits(self.sizer.limits.fitted if self.server.host.is_leader else FittedLimits()),
+            measurements.of_overhead(self.sizer.monitor.budget),
             *measurements.of_checks(self.checks, self.storage),
             measurements.of_rivals(self.founding.identity),
             measurements.of_backlog(raft),
@@ -136,5 +136,5 @@ class Monitor:
         self._backup_time = time.time()
 
     def view(self, request: wire.ViewRequest) -> bytes:
-        address = self.server.directory.client_address(self.replica.raft.id)
+        address = self.server.profiles.client_address(self.replica.raft.id)
         return encode_view(self.replica, self.recorder, address, self.now(), request, self.disk.status())

@@ -1,1 +1,1 @@
-"""Fits a node to its machine's memory and disk. Begin with fitting.py."""
+"""Fits a node to its machine's memory and disk. Begin with sizer.py."""

@@ -29,7 +29,7 @@ _FIRST_MEASUREMENT_S: Final = 1.0
 """How long a starting node waits for the first measurement of its free disk space, which its first save should know."""
 
 
-class Fitting:
+class Sizer:
     """The thread *budget* measures, and the thread *ticks* calls `tick`. The rest is safe from any thread."""
 
     def __init__(

@@ -1,4 +1,4 @@
-"""Passes the peers' requests and statuses to belonging/ while a member runs, and carries out what it decides.
+"""Passes the peers' requests and statuses to bootstrap/ while a member runs, and carries out what it decides.
 
 A member is removed if a peer has committed a configuration without it, later than the one that added it.
 """

@@ -98,7 +98,7 @@ _LONGEST_TICK_S: Final = 0.2
 although the member has had no time to hear of a leader."""
 
 
-class Admission:
+class ServingState:
     """Tracks this member's state, and looks calls up in the table. Safe from any thread."""
 
     def __init__(

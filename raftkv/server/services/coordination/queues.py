@@ -23,7 +23,7 @@ from raftkv.server.services.methods import Respond
 from raftkv.server.services.observation.clients import ClientTable
 from raftkv.server.services.observation.job_list import describe_failed_job, describe_job, first_jobs
 from raftkv.server.services.observation.queue_health import add_task_names, health_of
-from raftkv.server.services.requests.proposer import Backend
+from raftkv.server.services.requests.proposer import Proposer
 from raftkv.server.services.steps import Steps, run_steps
 from raftkv.wire import raft_pb2 as wire
 
@@ -48,9 +48,9 @@ def bytes_to_take(jobs: JobIndex, batch: bytes) -> int:
 class Queues:
     """Serves the calls "Queues" and "Jobs", and the queues on a node's page."""
 
-    def __init__(self, backend: Backend, clients: ClientTable) -> None:
+    def __init__(self, proposer: Proposer, clients: ClientTable) -> None:
         self._clients = clients
-        self._backend = backend
+        self._proposer = proposer
 
     def count(self, request: wire.QueuesRequest, caller: Caller, respond: Respond) -> None:
         """Count the jobs of one queue, or of all that the caller may read. Only the leader serves this. The response is
@@ -66,7 +66,7 @@ class Queues:
         name, id = request.name, request.id
 
         def read(machine: StateMachine) -> wire.JobsResponse:
-            time_ms = max(machine.time_ms, self._backend.host.status().log_time_ms)
+            time_ms = max(machine.time_ms, self._proposer.host.status().log_time_ms)
             if not id:
                 return wire.JobsResponse(jobs=first_jobs(machine, name, min(request.limit, MAX_LISTED_JOBS), time_ms))
             job = describe_job(machine, name, id, time_ms)
@@ -74,7 +74,7 @@ class Queues:
                 job = describe_failed_job(machine, name, id)
             return wire.JobsResponse(jobs=[] if job is None else [job])
 
-        self._backend.read(read, caller, respond, keys=[name + JOBS + id, name + TAKEN + id] if id else [])
+        self._proposer.read(read, caller, respond, keys=[name + JOBS + id, name + TAKEN + id] if id else [])
 
     def count_own_copy(self, caller: Caller, leader_time_ms: int, respond: Respond) -> None:
         """Count the jobs of all queues, also without a leader, and respond with a list of encoded `QueuesResponse`
@@ -94,15 +94,15 @@ class Queues:
             step(machine)
 
         def step(machine: StateMachine) -> None:
-            now_ms = max(time_ms, machine.time_ms, self._backend.host.status().log_time_ms)
+            now_ms = max(time_ms, machine.time_ms, self._proposer.host.status().log_time_ms)
             queues = [*_count_next_queues(machine, names, caller.renewed(), now_ms, request.holds)]
             if holds := [hold for each in queues if each.running for hold in each.health.holds]:
                 self._clients.add_programs(holds)
             parts.append(wire.QueuesResponse(queues=queues).SerializeToString())
 
-        yield partial(self._backend.read, first_step, caller, serializable=serializable)
+        yield partial(self._proposer.read, first_step, caller, serializable=serializable)
         while names:
-            yield partial(self._backend.read, step, caller, serializable=True)
+            yield partial(self._proposer.read, step, caller, serializable=True)
         return parts
 
 

@@ -24,7 +24,7 @@ from raftkv.common.protocol.revisions import to_etcd
 from raftkv.core.state.coordination.locks import next_holder
 from raftkv.core.state.machine import StateMachine
 from raftkv.core.state.record import create_revision_of, lease_of
-from raftkv.server.services.requests.proposer import Backend
+from raftkv.server.services.requests.proposer import Proposer
 
 _OFFER_S: Final = 0.25
 """How long an offered job is kept for its worker. A worker that takes longer to respond may find the job taken, and
@@ -63,8 +63,8 @@ class Waits:
     """The clients that wait for locks and jobs. Only the thread that holds the replica's lock may call the methods,
     except for `tick`."""
 
-    def __init__(self, backend: Backend) -> None:
-        self._backend = backend
+    def __init__(self, proposer: Proposer) -> None:
+        self._proposer = proposer
         self._term = 0
         """The term in which the waits have begun."""
         self._of_tickets: dict[bytes, list[Waiter]] = {}
@@ -91,9 +91,9 @@ class Waits:
 
     def add(self, machine: StateMachine, waiter: Waiter) -> None:
         """Register a waiter. `ask` must just have returned 0 for it."""
-        if self._term != self._backend.host.term:
+        if self._term != self._proposer.host.term:
             self._wake_all()
-            self._term = self._backend.host.term
+            self._term = self._proposer.host.term
         if waiter.lease:
             machine.tickets.changed = machine.tickets.changed or []
             self._of_tickets.setdefault(waiter.ticket, []).append(waiter)
@@ -139,11 +139,11 @@ class Waits:
         """Expire the offers that were not accepted, and wake all waiters if this member no longer leads. Safe from any
         thread."""
         if self._with_offers or ((self._of_tickets or self._of_queues) and not self._leads):
-            self._backend.run_locked(self._expire)
+            self._proposer.run_locked(self._expire)
 
     @property
     def _leads(self) -> bool:
-        return self._backend.host.is_leader and self._backend.host.term == self._term
+        return self._proposer.host.is_leader and self._proposer.host.term == self._term
 
     def _check_ticket(self, machine: StateMachine, key: bytes) -> None:
         for waiter in [*self._of_tickets.get(key, ())]:

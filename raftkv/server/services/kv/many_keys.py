@@ -13,7 +13,7 @@ from raftkv.core.state.pauses import let_others_run
 from raftkv.core.state.record import value_of
 from raftkv.server.services.auth.callers import Caller
 from raftkv.server.services.host import RunInBackground
-from raftkv.server.services.requests.proposer import Backend
+from raftkv.server.services.requests.proposer import Proposer
 from raftkv.server.services.steps import Steps, in_background, stepwise
 from raftkv.wire import raft_pb2 as wire
 
@@ -32,10 +32,10 @@ class _Copy(NamedTuple):
 class ManyKeys:
     """Serves the call "GetMany"."""
 
-    def __init__(self, backend: Backend, run_in_background: RunInBackground, max_keys: int, max_bytes: int) -> None:
+    def __init__(self, proposer: Proposer, run_in_background: RunInBackground, max_keys: int, max_bytes: int) -> None:
         """A response covers at most `max_keys` keys, and `max_bytes` of values."""
         self._max_bytes = max_bytes
-        self._backend = backend
+        self._proposer = proposer
         self._run_in_background = run_in_background
         self._max_keys = max_keys
 
@@ -49,7 +49,7 @@ class ManyKeys:
             history = machine.history.copy() if revision < machine.revision else None
             return _Copy(revision, [*map(machine.find, keys)], history)
 
-        revision, records, history = yield lambda done: self._backend.read(copy, caller, done, keys=keys)
+        revision, records, history = yield lambda done: self._proposer.read(copy, caller, done, keys=keys)
         yield in_background(self._run_in_background)
         if history is not None and (earlier := _records_before_changes(history, revision, {*keys})):
             records = [earlier.get(key, record) for key, record in zip(keys, records, strict=True)]

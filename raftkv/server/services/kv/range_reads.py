@@ -32,7 +32,7 @@ from raftkv.server.services.auth.callers import Caller
 from raftkv.server.services.failures import TOO_MANY_READS
 from raftkv.server.services.host import RunInBackground
 from raftkv.server.services.methods import Pending, Respond
-from raftkv.server.services.requests.proposer import Backend
+from raftkv.server.services.requests.proposer import Proposer
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 
 LONGEST_WAIT_S: Final = 60.0
@@ -51,14 +51,14 @@ class RangeReads:
 
     def __init__(
         self,
-        backend: Backend,
+        proposer: Proposer,
         sorter: Sorter,
         run_in_background: RunInBackground,
         lacks_budget: Callable[[bool], bool],
     ) -> None:
         """`lacks_budget` tells whether unsent responses take so much memory that no further large one should be made.
         Its argument says whether the new response would be in memory as a whole."""
-        self.backend = backend
+        self.proposer = proposer
         self.sorter = sorter
         self.run_in_background = run_in_background
         self._lacks_budget = lacks_budget
@@ -143,11 +143,11 @@ class RangeRead(Pending):
 
     def begin(self, is_serializable: bool) -> Pending:
         named = [each.key for each in self._ranges if not each.range_end]
-        self._reads.backend.read(self._read_if_quick, self._caller, self._go_on, is_serializable, named)
+        self._reads.proposer.read(self._read_if_quick, self._caller, self._go_on, is_serializable, named)
         return self
 
     def take_turn(self) -> None:
-        self._reads.backend.read(self._copy, self._caller, self._go_on_in_turn, True)
+        self._reads.proposer.read(self._copy, self._caller, self._go_on_in_turn, True)
 
     def _read_if_quick(self, machine: StateMachine) -> object:
         if self._may_scan:
@@ -192,7 +192,7 @@ class RangeRead(Pending):
                 # One of the transaction's ranges seemed quick to read, but was only copied, because the other ranges
                 # have displaced its cached order (`KeyIndex.by_creation`). Read the copy now.
                 outcome.read_copies()
-            outcome.header.MergeFromString(self._reads.backend.encoded_header(self._revision))
+            outcome.header.MergeFromString(self._reads.proposer.encoded_header(self._revision))
             self.respond(outcome)
 
     def _go_on_in_turn(self, outcome: object) -> None:

@@ -25,7 +25,7 @@ from raftkv.server.services.host import RunInBackground
 from raftkv.server.services.kv.deletion_log import DeletionLog
 from raftkv.server.services.kv.range_reads import RangeRead, RangeReads
 from raftkv.server.services.methods import Pending, Respond
-from raftkv.server.services.requests.proposer import Backend
+from raftkv.server.services.requests.proposer import Proposer
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 
@@ -39,7 +39,7 @@ class KV:
 
     def __init__(
         self,
-        backend: Backend,
+        proposer: Proposer,
         sorter: Sorter,
         run_in_background: RunInBackground,
         max_operations: int,
@@ -51,13 +51,13 @@ class KV:
         `max_request_bytes` is the size of the largest write. For `lacks_budget` see `RangeReads`. `raise_nospace`
         raises the alarm NOSPACE after a write has exceeded the quota, and calls its argument when it has finished."""
         self._raise_nospace = raise_nospace
-        self._backend = backend
-        self.ranges = RangeReads(backend, sorter, run_in_background, lacks_budget)
+        self._proposer = proposer
+        self.ranges = RangeReads(proposer, sorter, run_in_background, lacks_budget)
         self.deletions = DeletionLog()
         self._max_operations = max_operations
         self._max_request_bytes = max_request_bytes
         self.failed_writes = 0
-        """The number of writes for which the backend returned an RpcError, for metrics. Errors of the state machine do
+        """The number of writes for which the proposer returned an RpcError, for metrics. Errors of the state machine do
         not count. The number may be slightly too low, since threads change it without a lock."""
         self.read_transactions = 0
         """The number of transactions without writes, for metrics. Like `failed_writes`, it may be slightly too low."""
@@ -79,19 +79,19 @@ class KV:
             checks.check_range(request)
             select = partial(range_response, request=request)
             return RangeRead(self.ranges, [request], select, caller, respond, is_sent_whole).begin(is_serializable)
-        backend = self._backend
-        found = backend.host.read_with_revision(key)
+        proposer = self._proposer
+        found = proposer.host.read_with_revision(key)
         # Checked after the read: the key may have been written since authentication was enabled.
-        if found is not None and not (caller.is_unchecked and backend.host.state.auth.enabled):
+        if found is not None and not (caller.is_unchecked and proposer.host.state.auth.enabled):
             record, revision = found
             if record is None or len(record) <= SMALL_BYTES:
-                respond(range_of_one_key(backend.encoded_header(revision), key, record))
+                respond(range_of_one_key(proposer.encoded_header(revision), key, record))
                 return None
-        backend.read(partial(self._read_one_key, request, key), caller, respond, is_serializable, (key,))
+        proposer.read(partial(self._read_one_key, request, key), caller, respond, is_serializable, (key,))
         return None
 
     def _read_one_key(self, request: rpc.RangeRequest, key: bytes, machine: StateMachine) -> object:
-        header = self._backend.encoded_header(machine.revision)
+        header = self._proposer.encoded_header(machine.revision)
         record = machine.find(key)
         if record is None or len(record) <= SMALL_BYTES:
             return range_of_one_key(header, key, record)
@@ -110,7 +110,7 @@ class KV:
     def txn(self, request: rpc.TxnRequest, caller: Caller, respond: Respond) -> Pending | None:
         """Carry out a transaction. If it reads, the response may be a `LargeResponse`."""
         only_reads = checks.check_transaction(request, self._max_operations)
-        host = self._backend.host
+        host = self._proposer.host
         if refusal := refusal_if_costly(host.state, request):
             raise refusal
         if only_reads:
@@ -157,13 +157,13 @@ class KV:
                 # A prefix quota is full, which must not raise the alarm for all keys.
                 respond(error_of(outcome.value, outcome.response))
             elif outcome.response is None:  # `Code.PUT`
-                respond(only_header(self._backend.encoded_header(outcome.revision)))
+                respond(only_header(self._proposer.encoded_header(outcome.revision)))
             elif isinstance(outcome.response, LargeResponse) and outcome.response.has_copies:
                 self.ranges.run_in_background(partial(self._read_copies, outcome.response, outcome.revision, respond))
             else:
                 respond(self._with_header(outcome.response, outcome.revision))
 
-        self._backend.write(operation, auth_revision, on_outcome)
+        self._proposer.write(operation, auth_revision, on_outcome)
 
     def read(self, read: Callable[[StateMachine], HasHeader], caller: Caller, respond: Respond) -> None:
         """Respond with the result of `read`, which may raise RpcError."""
@@ -171,10 +171,10 @@ class KV:
         def read_with_header(machine: StateMachine) -> HasHeader:
             return self._with_header(read(machine), machine.revision)
 
-        self._backend.read(read_with_header, caller, respond)
+        self._proposer.read(read_with_header, caller, respond)
 
     def _has_nospace(self) -> bool:
-        alarms = self._backend.host.state.alarms
+        alarms = self._proposer.host.state.alarms
         return bool(alarms) and rpc.NOSPACE in [kind for _, kind in alarms.copy()]  # this copy is atomic
 
     def _read_copies(self, response: LargeResponse, revision: int, respond: Respond) -> None:
@@ -182,5 +182,5 @@ class KV:
         respond(self._with_header(response, revision))
 
     def _with_header(self, response: HasHeader, revision: int) -> HasHeader:
-        response.header.MergeFromString(self._backend.encoded_header(revision))
+        response.header.MergeFromString(self._proposer.encoded_header(revision))
         return response

@@ -27,7 +27,7 @@ from raftkv.server.config.fitted_limits import FittedLimits
 from raftkv.server.services.auth.callers import Caller
 from raftkv.server.services.failures import INTERNAL, SERVER_STOPPED, TOO_MANY_READS
 from raftkv.server.services.methods import Respond
-from raftkv.server.services.requests.proposer import Backend
+from raftkv.server.services.requests.proposer import Proposer
 from raftkv.wire import raft_pb2 as wire
 
 log = logging.getLogger("raftkv")
@@ -71,7 +71,7 @@ def _copy_index(machine: StateMachine, start: bytes, end: bytes | None) -> Sorte
 class Space:
     def __init__(
         self,
-        backend: Backend,
+        proposer: Proposer,
         sorter: Sorter,
         read_locally: ReadLocally,
         fitted: Callable[[], FittedLimits],
@@ -82,8 +82,8 @@ class Space:
         self._default_limit = default_limit
         self._sorter = sorter
         self._read_locally = read_locally
-        self._backend = backend
-        self._machine = backend.host.state
+        self._proposer = proposer
+        self._machine = proposer.host.state
         self._scanner = ThreadPoolExecutor(1, "usage")
         self._free_scans = BoundedSemaphore(_MAX_SCANS)
         self._refusals = {prefix: refused for prefix, _, _, refused in self._limits()}
@@ -114,7 +114,7 @@ class Space:
                 error = INTERNAL
             respond(error or done.result())
 
-        self._backend.read(partial(self._read, request, caller), caller, go_on, serializable)
+        self._proposer.read(partial(self._read, request, caller), caller, go_on, serializable)
 
     def _read(self, request: wire.UsageRequest, caller: Caller, machine: StateMachine) -> wire.UsageResponse | _Scan:
         response = self._with_quotas(request.prefix, caller)
@@ -224,7 +224,7 @@ class Space:
         """Which members lack which resource for a higher limit. Empty unless this member leads, since only the leader
         knows the budgets of the other members."""
         shortage = self._fitted().state_shortage
-        return shortage if shortage and self._backend.host.is_leader else {}
+        return shortage if shortage and self._proposer.host.is_leader else {}
 
     def _store_fix(self) -> str:
         if shortage := self._shortage():

@@ -19,7 +19,7 @@ from raftkv.core.state.pauses import join_slowly
 from raftkv.server.services.auth.callers import Caller
 from raftkv.server.services.host import RunInBackground
 from raftkv.server.services.methods import Respond
-from raftkv.server.services.requests.proposer import Backend
+from raftkv.server.services.requests.proposer import Proposer
 from raftkv.server.services.steps import Steps, in_background, run_steps
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
@@ -30,11 +30,11 @@ _IDS_AT_ONCE: Final = 1024
 class LeaseListing:
     """Serves LeaseLeases. Safe from any thread."""
 
-    def __init__(self, backend: Backend, run_in_background: RunInBackground, max_deadlines: float = inf) -> None:
+    def __init__(self, proposer: Proposer, run_in_background: RunInBackground, max_deadlines: float = inf) -> None:
         """If more keys than `max_deadlines` have a time to live, a list omits the lease ids of these keys, and reports
         only how many it has omitted."""
         self._max_deadlines = max_deadlines
-        self._backend = backend
+        self._proposer = proposer
         self._in_background = in_background(run_in_background)
         self._lock = threading.Lock()  # guards the rest
         self._waiting: list[Respond] = []
@@ -42,7 +42,7 @@ class LeaseListing:
 
     def read(self, caller: Caller) -> Steps[object]:
         """Return a `LeaseLeasesResponse`, which is already encoded if the list is long."""
-        response = yield partial(self._backend.read, self._read_if_short, caller)
+        response = yield partial(self._proposer.read, self._read_if_short, caller)
         if response is None:
             response = yield self._await_next_list
             caller.renewed()  # raises RpcError if authentication has been enabled meanwhile
@@ -63,7 +63,7 @@ class LeaseListing:
 
     def _copy(self, machine: StateMachine) -> tuple[rpc.LeaseLeasesResponse, list[Sequence[int]]]:
         """Return the response without its ids, and the ids in chunks."""
-        head = rpc.LeaseLeasesResponse(header=self._backend.header(machine.revision), omitted=self._omitted(machine))
+        head = rpc.LeaseLeasesResponse(header=self._proposer.header(machine.revision), omitted=self._omitted(machine))
         deadlines = [] if head.omitted else machine.leases.deadlines.copy_ids()
         return head, [list(machine.leases), *deadlines]
 
@@ -84,7 +84,7 @@ class LeaseListing:
 
     def _make_list(self) -> Steps[bytes]:
         # A local read suffices: each caller's linearizable read has brought this member up to date.
-        head, chunks = yield partial(self._backend.read_after, 0, self._copy)
+        head, chunks = yield partial(self._proposer.read_after, 0, self._copy)
         yield self._in_background
         return join_slowly(_encode(head, chunks))
 

@@ -6,12 +6,12 @@ from __future__ import annotations
 from raftkv.common.protocol.requests import MAX_RENEWALS
 from raftkv.core.raft.types import EntryKind, Proposal
 from raftkv.core.state.etcd.leases import encode_renewals
-from raftkv.server.services.requests.proposer import Backend, Done
+from raftkv.server.services.requests.proposer import Done, Proposer
 
 
 class RenewalLog:
-    def __init__(self, backend: Backend) -> None:
-        self._backend = backend
+    def __init__(self, proposer: Proposer) -> None:
+        self._proposer = proposer
         self._entries: list[tuple[list[int], list[Done]]] = []
         """The leases and the callers of the next entries. Guarded by the replica's lock."""
 
@@ -25,7 +25,7 @@ class RenewalLog:
         ids.extend(leases)
         callers.append(done)
         if is_first:
-            self._backend.run_locked(lambda _: self._propose_waiting(term))
+            self._proposer.run_locked(lambda _: self._propose_waiting(term))
 
     def record_time(self, term: int) -> None:
         """Propose an entry without renewals. Safe from any thread."""
@@ -37,4 +37,4 @@ class RenewalLog:
             self._propose(leases, callers, term)
 
     def _propose(self, leases: list[int], callers: list[Done], term: int) -> None:
-        self._backend.propose_in_term(Proposal(EntryKind.RENEWALS, encode_renewals(leases)), term, callers)
+        self._proposer.propose_in_term(Proposal(EntryKind.RENEWALS, encode_renewals(leases)), term, callers)

@@ -33,7 +33,7 @@ from raftkv.server.services.leases.listing import LeaseListing
 from raftkv.server.services.leases.renewals import RenewalLog
 from raftkv.server.services.methods import Respond
 from raftkv.server.services.requests.leader_link import LeaderLink
-from raftkv.server.services.requests.proposer import Backend
+from raftkv.server.services.requests.proposer import Proposer
 from raftkv.server.services.steps import Steps, run_steps, stepwise
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -57,7 +57,7 @@ class LeaseService:
 
     def __init__(
         self,
-        backend: Backend,
+        proposer: Proposer,
         kv: KV,
         callers: Callers,
         leader: LeaderLink,
@@ -68,20 +68,20 @@ class LeaseService:
     ) -> None:
         """`leader` forwards renewals and requests for remaining times, since only the leader knows when leases expire.
         For `read_locally` see `Server`."""
-        self._backend = backend
+        self._proposer = proposer
         self._kv = kv
         self._callers = callers
         self._leader = leader
         self._read_locally = read_locally
-        self._renewals = RenewalLog(backend)
-        self._listing = LeaseListing(backend, kv.ranges.run_in_background)
-        self._brief_listing = LeaseListing(backend, kv.ranges.run_in_background, _FEW_DEADLINES)
+        self._renewals = RenewalLog(proposer)
+        self._listing = LeaseListing(proposer, kv.ranges.run_in_background)
+        self._brief_listing = LeaseListing(proposer, kv.ranges.run_in_background, _FEW_DEADLINES)
         self.limit = limit
         self.lessor = Lessor(
             self._read_table, self.end_expired, self._renewals.record_time, election_timeout, pending_handshakes
         )
         self.min_ttl = math.ceil(1.5 * election_timeout)
-        self._most_in_entry = min(_MAX_REVOKED, backend.entry_bytes // _REVOCATION_BYTES) or 1
+        self._most_in_entry = min(_MAX_REVOKED, proposer.entry_bytes // _REVOCATION_BYTES) or 1
         self._expired: deque[tuple[int, LeaseRecord]] = deque()
         """The leases that the latest check has found, and that are still to be revoked."""
         self._revoking: set[int] = set()
@@ -119,7 +119,7 @@ class LeaseService:
         ttl = yield from self.renew(request.ID, caller.is_unchecked)
         if ttl == NEEDS_LOGIN:
             return failures.AUTH_ENABLED
-        return rpc.LeaseKeepAliveResponse(header=self._backend.header(), ID=request.ID, TTL=ttl)
+        return rpc.LeaseKeepAliveResponse(header=self._proposer.header(), ID=request.ID, TTL=ttl)
 
     @stepwise
     def renew_many(self, request: wire.RenewLeasesRequest, caller: Caller) -> Steps[object]:
@@ -128,14 +128,16 @@ class LeaseService:
         if len(request.ids) > MAX_RENEWALS:
             raise invalid(f"a request renews at most {MAX_RENEWALS} leases")
         ttls = {id: 0 for id in request.ids if not caller.denial([WriteLease(id)])}
-        found = yield partial(self._backend.read_as_leader, lambda machine: {id: machine.leases.get(id) for id in ttls})
+        found = yield partial(
+            self._proposer.read_as_leader, lambda machine: {id: machine.leases.get(id) for id in ttls}
+        )
         caller.renewed()  # raises RpcError if authentication has been enabled meanwhile
-        term = self._backend.host.term
+        term = self._proposer.host.term
         if alive := {id: lease.ttl for id, lease in found.items() if lease and self.lessor.keep_alive(lease, term)}:
             yield partial(self._renewals.record, [*alive], term)
         self.renewed += len(alive)
         ttls.update(alive)
-        cluster_id = self._backend.header().cluster_id
+        cluster_id = self._proposer.header().cluster_id
         return wire.RenewLeasesResponse(ttls=[ttls.get(id, NOT_RENEWED) for id in request.ids], cluster_id=cluster_id)
 
     @stepwise
@@ -175,13 +177,13 @@ class LeaseService:
 
         if len(ids) > _MAX_ASKED:
             raise invalid(f"a request asks for the times of at most {_MAX_ASKED} leases")
-        ttls, may_be_overdue = yield partial(self._backend.read_as_leader, read)
+        ttls, may_be_overdue = yield partial(self._proposer.read_as_leader, read)
         # Read again, and pass the ids as `deadlines`, so that overdue keys are deleted before the read. Passing them in
         # every call would double the work.
         if may_be_overdue:
-            ttls, _ = yield partial(self._backend.read_as_leader, read, deadlines=ids)
+            ttls, _ = yield partial(self._proposer.read_as_leader, read, deadlines=ids)
         caller.renewed()  # raises RpcError if authentication has been enabled meanwhile
-        return rpc.LeaseTimeToLiveResponse(header=self._backend.header(), TTLs=ttls)
+        return rpc.LeaseTimeToLiveResponse(header=self._proposer.header(), TTLs=ttls)
 
     # ---- renewal and expiry ------------------------------------------------------------------------------------------
 
@@ -189,7 +191,7 @@ class LeaseService:
         """Renew a lease. Returns its TTL in seconds, 0 if there is no such lease, or NEEDS_LOGIN. `is_anonymous`: the
         member that received the call has not checked the caller, because authentication was off in its state. Without
         `may_forward`, the renewal fails if this member can't renew the lease itself."""
-        host = self._backend.host
+        host = self._proposer.host
         try:
             lease = yield from self._find_as_leader(id)
             if lease is None:
@@ -220,7 +222,7 @@ class LeaseService:
 
     def remaining(self, id: int) -> Steps[int]:
         """Return the remaining time of a lease in whole seconds, or -1 if there is no such lease."""
-        host = self._backend.host
+        host = self._proposer.host
         try:
             lease = yield from self._find_as_leader(id)
         except RpcError as error:
@@ -232,7 +234,7 @@ class LeaseService:
     def time_left(self, machine: StateMachine) -> Callable[[int], int]:
         """Return a function from the id of a lease to its remaining seconds, or to -1 if there is no such lease. Only
         for a leader under the replica's lock."""
-        host = self._backend.host
+        host = self._proposer.host
         term = host.term
         time_ms = self._log_time(host.status())
 
@@ -251,9 +253,9 @@ class LeaseService:
         the calling steps continue under the replica's lock."""
         if not id:
             return None  # no lease has the id 0, which protobuf omits: the leader would refuse the request as empty
-        if not self._backend.host.is_leader:
+        if not self._proposer.host.is_leader:
             raise failures.LEADER_CHANGED.new()
-        lease: LeaseRecord | None = yield partial(self._backend.read_as_leader, partial(_find, id=id), deadlines=[id])
+        lease: LeaseRecord | None = yield partial(self._proposer.read_as_leader, partial(_find, id=id), deadlines=[id])
         return lease
 
     def prepare_for(self, batch: bytes) -> None:
@@ -261,14 +263,14 @@ class LeaseService:
 
         A lease ends with its keys only if the log has such an entry before the grant. The search for ENDS_WITH_KEYS may
         also match a part of a value, but a needless entry does no harm."""
-        host = self._backend.host
+        host = self._proposer.host
         if ENDS_WITH_KEYS in batch:
             host.state.expects_deadline = True
             if not host.state.has_renewals:
                 self._renewals.record_time(host.term)
 
     def _read_table(self) -> LeaseTable:
-        host = self._backend.host
+        host = self._proposer.host
 
         def read(machine: StateMachine) -> LeaseTable | None:
             status = host.status()
@@ -286,7 +288,7 @@ class LeaseService:
 
     def _log_time(self, status: ReplicaStatus) -> int | None:
         """The leader's log time; None if the log may lack renewals."""
-        return status.log_time_ms if self._backend.host.state.has_renewals else None
+        return status.log_time_ms if self._proposer.host.state.has_renewals else None
 
     def end_expired(self, leases: Mapping[int, LeaseRecord], term: int) -> None:
         """Revoke expired leases, if this member is still the leader of `term`.
@@ -310,7 +312,7 @@ class LeaseService:
             return [id for id, lease in some if _still_exists(machine, id, lease)]
 
         while expired and expired is self._expired:
-            found = yield partial(self._backend.read_after, self._backend.host.status().last_log_index, find)
+            found = yield partial(self._proposer.read_after, self._proposer.host.status().last_log_index, find)
             if found := [id for id in found if id not in self._revoking]:
                 self._revoking.update(found)
                 try:
@@ -326,7 +328,7 @@ class LeaseService:
         revocations = [request_operation(RequestKind.LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=id)) for id in leases]
         batch = encode_operations(revocations, 0, 0)
         revision = self._callers.this_member().revision
-        yield lambda done: self._backend.propose_in_term(proposal_of(batch, revision), term, [done])
+        yield lambda done: self._proposer.propose_in_term(proposal_of(batch, revision), term, [done])
         self.expired += len(leases)
 
 

@@ -28,7 +28,7 @@ from raftkv.server.services import failures
 from raftkv.server.services.host import BlockingCaller, Host, Slot
 from raftkv.server.services.member_calls import call_member
 from raftkv.server.services.membership.rules import DEFAULT_RULES, MemberRules, strict_refusal
-from raftkv.server.services.requests.proposer import Backend
+from raftkv.server.services.requests.proposer import Proposer
 from raftkv.wire import raft_pb2 as wire
 
 _PAUSE_S: Final = 0.05
@@ -52,15 +52,15 @@ class MemberChanges:
     def __init__(
         self,
         host: Host,
-        backend: Backend,
+        proposer: Proposer,
         timeout: float,
         rules: MemberRules = DEFAULT_RULES,
         advertiser_of: Callable[[str, int], int] = lambda address, moved: 0,
     ) -> None:
-        """A change that is not committed within `timeout` seconds fails. For `advertiser_of` see `Directory`."""
+        """A change that is not committed within `timeout` seconds fails. For `advertiser_of` see `MemberProfiles`."""
         self._advertiser_of = advertiser_of
         self._host = host
-        self._backend = backend
+        self._proposer = proposer
         self._timeout = timeout
         self._rules = rules
 
@@ -193,7 +193,7 @@ class MemberChanges:
     def _learn_changes(self, seconds: float) -> bool:
         """Wait until this member has everything that the leader has committed. Returns whether it has."""
         slot = Slot[object]()
-        self._backend.read(lambda _: True, None, slot.respond)
+        self._proposer.read(lambda _: True, None, slot.respond)
         return slot.wait(seconds) is True
 
     def _attempt(self, change: MemberChange, seconds: float, earlier: int) -> Outcome:

@@ -32,7 +32,7 @@ from raftkv.wire import raft_pb2 as wire
 _INTERVAL_S: Final = 0.5
 
 
-class Directory:
+class MemberProfiles:
     """Looks up the members' profiles, and announces this member's. Safe from any thread, but only one thread at a time
     may call `introduce` and `tick`."""
 

@@ -27,7 +27,7 @@ from raftkv.server.services.methods import Respond
 from raftkv.server.services.observation.clients import ClientTable
 from raftkv.server.services.observation.hold_reports import describe_holder, report_of
 from raftkv.server.services.observation.queue_health import MAX_HOLDS
-from raftkv.server.services.requests.proposer import Backend
+from raftkv.server.services.requests.proposer import Proposer
 from raftkv.wire import raft_pb2 as wire
 
 _MAX_EXAMINED: Final = 5000
@@ -54,15 +54,15 @@ class LockClients(NamedTuple):
 class Holders:
     """Serves the call "Locks", which the commands LOCKS and DOCTOR use, and the locks on a node's page."""
 
-    def __init__(self, backend: Backend, clients: ClientTable) -> None:
-        self._backend = backend
+    def __init__(self, proposer: Proposer, clients: ClientTable) -> None:
+        self._proposer = proposer
         self._clients = clients
 
     def of_locks(self, request: wire.LocksRequest, caller: Caller, respond: Respond) -> None:
         """Respond with a page of the locks that the caller may read, or with their longest holds. Leader only."""
 
         def read(machine: StateMachine) -> wire.LocksResponse:
-            time_ms = self._backend.host.status().log_time_ms
+            time_ms = self._proposer.host.status().log_time_ms
             may_read = caller.renewed().rights.may_read
             response = wire.LocksResponse()
             if request.longest:
@@ -76,7 +76,7 @@ class Holders:
             self._clients.add_programs([*response.holds, *[each.hold for each in response.locks if each.hold.process]])
             return response
 
-        self._backend.read(read, caller, respond)
+        self._proposer.read(read, caller, respond)
 
     def of_own_copy(self, name: bytes, caller: Caller, respond: Respond) -> None:
         """Respond with the `LockClients` of a name, also without a leader. It has none unless the caller may read all
@@ -88,7 +88,7 @@ class Holders:
             kind = kind_of_lock(machine, tickets[0][1]) if tickets else LockKind.LOCK
             return LockClients(kind, [(lease_of(record), value_of(record)) for record in records], len(tickets))
 
-        self._backend.read(read, caller, respond, serializable=True)
+        self._proposer.read(read, caller, respond, serializable=True)
 
 
 def held_locks(machine: StateMachine) -> Iterator[bytes]:

@@ -29,7 +29,7 @@ from raftkv.server.services.auth.callers import Caller
 from raftkv.server.services.methods import Respond
 from raftkv.server.services.observation.clients import ClientTable
 from raftkv.server.services.observation.holders import LockKind, kind_of_lock
-from raftkv.server.services.requests.proposer import Backend
+from raftkv.server.services.requests.proposer import Proposer
 from raftkv.server.services.steps import Steps, run_steps
 from raftkv.wire import raft_pb2 as wire
 
@@ -43,13 +43,13 @@ _NAMES_PER_PAUSE: Final = 100
 class Schedules:
     """Serves the call "Schedules", and the schedules on a node's page."""
 
-    def __init__(self, backend: Backend, clients: ClientTable) -> None:
-        self._backend = backend
+    def __init__(self, proposer: Proposer, clients: ClientTable) -> None:
+        self._proposer = proposer
         self._clients = clients
 
     def read(self, request: wire.SchedulesRequest, caller: Caller, respond: Respond) -> None:
         """Respond with a page of the schedules that the caller may read."""
-        self._backend.read(partial(self._read_page, request, caller), caller, respond)
+        self._proposer.read(partial(self._read_page, request, caller), caller, respond)
 
     def read_own_copy(self, caller: Caller, respond: Respond) -> None:
         """Respond with all pages, also without a leader. The replica serves other requests between two pages."""
@@ -59,7 +59,7 @@ class Schedules:
             while not pages or pages[-1].next:
                 request = wire.SchedulesRequest(start=pages[-1].next if pages else b"")
                 read = partial(self._read_page, request, caller)
-                pages.append((yield partial(self._backend.read, read, caller, serializable=True)))
+                pages.append((yield partial(self._proposer.read, read, caller, serializable=True)))
             return pages
 
         run_steps(steps(), respond)

@@ -62,7 +62,7 @@ class Link(Protocol):
     def flush(self) -> None: ...
 
 
-class Backend:
+class Proposer:
     """Passes reads and writes to the replica or to the leader, and times them out. Safe from any thread.
 
     The requests that an event loop reads together are passed on together, by `flush`. Those of other threads are passed
@@ -349,57 +349,57 @@ def _guarded(read: Callable[[StateMachine], T], is_unchecked: bool = False) -> C
 class _Writers:
     """Receives the outcome of an entry that holds these writes (a `ReplicaCaller`)."""
 
-    __slots__ = ("_backend", "_writes")
+    __slots__ = ("_proposer", "_writes")
 
-    def __init__(self, backend: Backend, writes: list[PendingWrite]) -> None:
-        self._backend = backend
+    def __init__(self, proposer: Proposer, writes: list[PendingWrite]) -> None:
+        self._proposer = proposer
         self._writes = writes
 
     def is_waiting(self) -> bool:
-        return any(self._backend.is_open(number) for _, number, _ in self._writes)
+        return any(self._proposer.is_open(number) for _, number, _ in self._writes)
 
     def respond(self, outcome: Outcome) -> None:
-        backend = self._backend
+        proposer = self._proposer
         if isinstance(outcome, Applied):
             assert len(outcome.results) == len(self._writes), "each write has a result"
             for position, (_, number, _) in enumerate(self._writes):
-                backend.finish(number, outcome.results[position])
+                proposer.finish(number, outcome.results[position])
         elif isinstance(outcome, NotLeader):
             for operation, number, auth_revision in self._writes:
-                if backend.is_open(number):
-                    backend.forward(operation, number, auth_revision)
-            backend.flush_soon()
+                if proposer.is_open(number):
+                    proposer.forward(operation, number, auth_revision)
+            proposer.flush_soon()
         else:
             failure = failures.NOT_STORABLE if isinstance(outcome, Refused) else failures.TIMED_OUT_LEADER_LOST
             for _, number, _ in self._writes:
-                backend.finish(number, failure)
+                proposer.finish(number, failure)
 
 
 class _Proposer:
-    """Receives the outcome of `Backend.propose_in_term` (a `ReplicaCaller`)."""
+    """Receives the outcome of `Proposer.propose_in_term` (a `ReplicaCaller`)."""
 
-    def __init__(self, backend: Backend, numbers: list[int], term: int) -> None:
-        self._backend = backend
+    def __init__(self, proposer: Proposer, numbers: list[int], term: int) -> None:
+        self._proposer = proposer
         self._numbers = numbers
         self._term = term
 
     def is_waiting(self) -> bool:
-        return self._term == self._backend.host.term
+        return self._term == self._proposer.host.term
 
     def respond(self, outcome: Outcome) -> None:
         failure = failures.LEADER_CHANGED if isinstance(outcome, NotLeader) else failures.TIMED_OUT_LEADER_LOST
         for number in self._numbers:
-            self._backend.finish(number, None if isinstance(outcome, Applied) else failure)
+            self._proposer.finish(number, None if isinstance(outcome, Applied) else failure)
 
 
 class _PendingRead:
     """Receives the outcome of a read (a `ReplicaCaller`)."""
 
-    __slots__ = ("_backend", "_is_local", "_keys", "_number", "_read")
+    __slots__ = ("_is_local", "_keys", "_number", "_proposer", "_read")
 
     def __init__(
         self,
-        backend: Backend,
+        proposer: Proposer,
         number: int,
         read: Callable[[StateMachine], Any] | None = None,
         keys: Sequence[bytes] = (),
@@ -408,21 +408,21 @@ class _PendingRead:
         """`read` is the function that reads the state. Pass it only if the read may be repeated through a new leader.
         `is_local` marks a query of this member's own state, which fails only if this member stops, and so is not
         repeated after a failure."""
-        self._backend = backend
+        self._proposer = proposer
         self._number = number
         self._read = read
         self._keys = keys
         self._is_local = is_local
 
     def is_waiting(self) -> bool:
-        return self._backend.is_open(self._number)
+        return self._proposer.is_open(self._number)
 
     def respond(self, outcome: Outcome) -> None:
         if isinstance(outcome, Served) and outcome.value is _ASK_AGAIN and self._read is not None:
-            self._backend.read_later(self._read, self._number, self._keys, is_repeated=True)
+            self._proposer.read_later(self._read, self._number, self._keys, is_repeated=True)
         elif isinstance(outcome, Served):
-            self._backend.finish(self._number, outcome.value)
+            self._proposer.finish(self._number, outcome.value)
         elif isinstance(outcome, NotLeader) and self._read is not None and not self._is_local:
-            self._backend.read_later(self._read, self._number, self._keys)
+            self._proposer.read_later(self._read, self._number, self._keys)
         else:
-            self._backend.finish(self._number, failures.LEADER_CHANGED)
+            self._proposer.finish(self._number, failures.LEADER_CHANGED)

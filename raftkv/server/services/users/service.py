@@ -30,7 +30,7 @@ from raftkv.server.services.failures import (
 from raftkv.server.services.host import Host, RunInBackground
 from raftkv.server.services.kv.service import KV, HasHeader
 from raftkv.server.services.methods import Method, Respond
-from raftkv.server.services.requests.proposer import Backend
+from raftkv.server.services.requests.proposer import Proposer
 from raftkv.server.services.steps import Steps, stepwise
 from raftkv.server.services.users.open_members import has_open_member
 from raftkv.server.services.users.passwords import Passwords, decode_hash
@@ -49,7 +49,7 @@ class UserService:
         self,
         host: Host,
         kv: KV,
-        backend: Backend,
+        proposer: Proposer,
         tokens: Tokens,
         passwords: Passwords,
         run_in_background: RunInBackground,
@@ -57,7 +57,7 @@ class UserService:
         self._host = host
         self._run_in_background = run_in_background
         self._kv = kv
-        self._backend = backend
+        self._proposer = proposer
         self._tokens = tokens
         self._passwords = passwords
 
@@ -69,7 +69,7 @@ class UserService:
     @stepwise
     def authenticate(self, request: rpc.AuthenticateRequest, caller: Caller) -> Steps[object]:
         # The read is linearizable, because the user may just have been added.
-        auth: Auth = yield partial(self._backend.read, lambda machine: machine.auth, None)
+        auth: Auth = yield partial(self._proposer.read, lambda machine: machine.auth, None)
         if not auth.enabled:
             return AUTH_NOT_ENABLED
         user = auth.users.get(request.name)
@@ -79,7 +79,7 @@ class UserService:
         is_correct = yield partial(self._passwords.check, request.name, request.password, hashed)
         if not is_correct:
             return WRONG_PASSWORD
-        return rpc.AuthenticateResponse(header=self._backend.header(), token=self._tokens.make(request.name, auth))
+        return rpc.AuthenticateResponse(header=self._proposer.header(), token=self._tokens.make(request.name, auth))
 
     @stepwise
     def authenticate_for_status(self, request: rpc.AuthenticateRequest, caller: Caller) -> Steps[object]:
@@ -90,7 +90,7 @@ class UserService:
         hashed = user.password or None if user else None
         if auth.enabled and (yield partial(self._passwords.check, request.name, request.password, hashed)):
             token = self._tokens.make(request.name, auth, TOKEN_PREFIX)
-            return rpc.AuthenticateResponse(header=self._backend.header(), token=token)
+            return rpc.AuthenticateResponse(header=self._proposer.header(), token=token)
         return (yield partial(self.authenticate, request, caller))
 
     def show(self, request: Message, caller: Caller, respond: Respond) -> None:
@@ -103,7 +103,7 @@ class UserService:
         if isinstance(request, rpc.AuthUserChangePasswordRequest) and request.strict:
             # Refuse a new password for a user who has no password. The state machine would ignore it, and report
             # success, as etcd does.
-            auth: Auth = yield partial(self._backend.read, lambda machine: machine.auth, caller)
+            auth: Auth = yield partial(self._proposer.read, lambda machine: machine.auth, caller)
             if (user := auth.users.get(request.name)) is not None and not user.password:
                 return CERTIFICATE_ONLY
         is_strict_enable = isinstance(request, rpc.AuthEnableRequest) and request.strict and caller.is_unchecked

@@ -25,7 +25,7 @@ from raftkv.core.replica.replica import ReplicaStatus
 from raftkv.core.state.machine import StateMachine
 from raftkv.core.state.store import Found
 from raftkv.core.state.term_settings import TermSettings, encode_settings, encode_version
-from raftkv.server.api.authenticator import Guard
+from raftkv.server.api.authenticator import Authenticator
 from raftkv.server.api.etcd import watch_stream as stream
 from raftkv.server.api.etcd.service import EtcdApi
 from raftkv.server.api.native.service import NativeApi
@@ -36,8 +36,7 @@ from raftkv.server.peers.membership import Membership
 from raftkv.server.services.auth.tokens import Tokens
 from raftkv.server.services.host import BlockingCaller
 from raftkv.server.services.leases import lessor
-from raftkv.server.services.requests import leader_link
-from raftkv.server.services.requests import proposer as backend
+from raftkv.server.services.requests import leader_link, proposer
 from raftkv.server.services.server import Server
 from raftkv.server.services.ticker import TICK_S
 from raftkv.server.services.watches import hub
@@ -87,7 +86,7 @@ def virtual_time(world: World) -> Iterator[None]:
     ]
     changed: list[tuple[Any, str, Any]] = [(module, "time", time) for module in services if hasattr(module, "time")]
     changed += [(lessor, "clock", SimpleNamespace(now=time.monotonic))]
-    if not backend.__file__.endswith(".py"):  # compiled modules keep the module `time` that they have imported
+    if not proposer.__file__.endswith(".py"):  # compiled modules keep the module `time` that they have imported
         changed += [(sys.modules["time"], "monotonic", time.monotonic)]
     changed += [(hub, "read_changes", partial(hub.read_changes, limit=3)), (stream, "_MAX_UNSENT", 2)]
     # Programs can't log in again (programs/users.py), so the clock of their tokens stands still.
@@ -144,11 +143,11 @@ class Service:
         self._server = server = _Server(self, _LIMITS, member.config.election_timeout, self._later)
         listener = offline_listener(self._note_bug, self._later)
         self._methods = listener.methods
-        guard = Guard(server)
+        guard = Authenticator(server)
         self.link, self.before_compaction, self.auth_changed = server.link, server.applied, guard.check_open_calls
         self._native = NativeApi(server, guard, listener)
         EtcdApi(server, guard, listener)
-        self._gate = Gate(server.admission, listener.methods, self._later, guard.note_limit)
+        self._gate = Gate(server.serving_state, listener.methods, self._later, guard.note_limit)
         connections.servers[self.name] = self
         self._repeat(TICK_S, self._tick)
         self._repeat(LOOK_S, self._server.leases.lessor.check)
@@ -191,7 +190,7 @@ class Service:
         with self._member.aside():
             self._is_batching = True
             action()
-            self._server.backend.flush()
+            self._server.proposer.flush()
             self._is_batching = False
         self._wake_hub()
 

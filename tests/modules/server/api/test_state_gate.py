@@ -21,9 +21,9 @@ from raftkv.common.protocol.requests import RequestKind
 from raftkv.common.rpc.errors import RpcError
 from raftkv.common.rpc.methods import Methods
 from raftkv.server.api.http.gateway import PATHS
-from raftkv.server.api.state_gate import KINDS, Gate
+from raftkv.server.api.state_gate import KINDS, StateGate
 from raftkv.server.services import failures
-from raftkv.server.services.admission.states import TABLE, Admission, Kind, Rule, State
+from raftkv.server.services.admission.states import TABLE, Kind, Rule, ServingState, State
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import election_pb2 as elections
 from raftkv.wire.etcd import lock_pb2 as locks
@@ -121,25 +121,25 @@ def members(request):
 def in_state(members, state):
     """Yields the fields of the status that are replaced."""
     node, fields = members.leader(), dict(STATUSES.get(state, {}))
-    admission = node.server.admission
+    serving_state = node.server.serving_state
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(admission, "_start_s", 1e9)
-        patch.setattr(admission, "_awaits_init", lambda: state is State.WAITING)
-        patch.setattr(admission, "_last_state", None)
-        patch.setattr(admission, "_status", lambda: replace(node.status(), **fields))
+        patch.setattr(serving_state, "_start_s", 1e9)
+        patch.setattr(serving_state, "_awaits_init", lambda: state is State.WAITING)
+        patch.setattr(serving_state, "_last_state", None)
+        patch.setattr(serving_state, "_status", lambda: replace(node.status(), **fields))
         if state in (State.DIVERGED, State.STOPPING):
-            admission.end_in(state)
+            serving_state.end_in(state)
         for _ in range(2):  # the first tick may have read the old status
-            wait_for_tick(admission)
-        admission._may_be_founding = state is State.STARTING
-        assert admission.state is state
+            wait_for_tick(serving_state)
+        serving_state._may_be_founding = state is State.STARTING
+        assert serving_state.state is state
         yield fields
-        admission._may_be_founding = False
+        serving_state._may_be_founding = False
 
 
-def wait_for_tick(admission):
-    before = admission._ticked_at
-    wait_until(lambda: admission._ticked_at != before, "a tick")
+def wait_for_tick(serving_state):
+    before = serving_state._ticked_at
+    wait_until(lambda: serving_state._ticked_at != before, "a tick")
 
 
 def ask_all(members, kinds):
@@ -191,7 +191,7 @@ def test_every_method_and_page_has_a_kind(members):
 def test_method_without_a_kind_is_refused():
     methods = Methods(pytest.fail)
     methods.bidirectional("/RaftNode/Forgotten", pytest.fail)
-    gate = Gate(Admission(FakeHost().status, 1.0, 1.0), methods, pytest.fail, pytest.fail)
+    gate = StateGate(ServingState(FakeHost().status, 1.0, 1.0), methods, pytest.fail, pytest.fail)
     gate.tick()
     with pytest.raises(RpcError, match="does not have the method"):
         methods.find("/RaftNode/Forgotten").begin(Call())
@@ -216,7 +216,7 @@ def test_calls_at_a_starting_member_wait_for_its_next_state(members, following):
     calls = [*ask_all(members, [kind for kind in Kind if EXPECTED[State.STARTING][kind] is Rule.WAIT])]
     with ThreadPoolExecutor(len(calls)) as pool, in_state(members, State.STARTING) as fields:
         outcomes = [pool.submit(ask) for _, _, ask in calls]
-        wait_until(lambda: len(members.leader().server.admission.waiting) == len(calls), "all calls wait")
+        wait_until(lambda: len(members.leader().server.serving_state.waiting) == len(calls), "all calls wait")
         assert not any(outcome.done() for outcome in outcomes)
         fields.update(is_removed=True) if following is State.REMOVED else fields.clear()
         for (name, kind, _), outcome in zip(calls, outcomes, strict=True):
@@ -270,14 +270,14 @@ def test_wiped_member_shows_its_data_only_after_its_repair_and_then_also_without
         members.stop(2, 3)
         shutil.rmtree(members._directory / "3")
         wiped = members.open(3)
-        wiped.server.admission._start_s = 0.0
+        wiped.server.serving_state._start_s = 0.0
         wiped.start()
         assert errors("") == errors(token) == {failures.NOT_CAUGHT_UP.details}
         members.start(2)
         wait_until(lambda: members.nodes[1].status().serving or members.elect(1), "node 1 leads", 30)
-        wait_until(lambda: wiped.server.admission.state is State.SERVING, "node 3 is repaired", 30)
+        wait_until(lambda: wiped.server.serving_state.state is State.SERVING, "node 3 is repaired", 30)
         members.stop()
         members.start(3)
         wait_until(lambda: errors(token) == {""}, "root reads, and takes a backup")
-        assert members.nodes[3].server.admission.state is State.LEADERLESS
+        assert members.nodes[3].server.serving_state.state is State.LEADERLESS
         assert errors("") == {USER_EMPTY.details}

@@ -42,7 +42,7 @@ def test_write_wakes_the_periodic_threads_of_all_members(idle, monkeypatch):
                 for method in [
                     (node.server, "tick"),
                     (node.server.retention, "tick"),
-                    (node._fitting.monitor, "measure"),
+                    (node._sizer.monitor, "measure"),
                 ]
             ]
             client.set(key, "")

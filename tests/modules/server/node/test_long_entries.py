@@ -97,14 +97,14 @@ def test_call_does_not_time_out_while_its_long_entry_is_applied(new_members, mon
 
     def take_long():
         pause()
-        backend = leader.server.backend
-        backend._deadlines = deque((0.0, *rest) for _, *rest in backend._deadlines.copy())
+        proposer = leader.server.proposer
+        proposer._deadlines = deque((0.0, *rest) for _, *rest in proposer._deadlines.copy())
         leader.server.tick()
 
     members.start()
     leader = members.leader()
     wait_until(
-        lambda: leader._fitting.tick() or leader.apis.tick() or leader.host.etcd_api_enabled,
+        lambda: leader._sizer.tick() or leader.apis.tick() or leader.host.etcd_api_enabled,
         "the leader has written its settings",
     )
     with Calls(members.addresses[1]) as calls:

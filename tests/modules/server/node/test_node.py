@@ -110,8 +110,8 @@ def test_only_voter_does_not_forward_its_first_requests_to_itself(tmp_path: Path
 
     def serve_at_once() -> None:
         serve()
-        backend.write(Operation(Code.SET, b"k", b"v"), 0, outcomes.append)
-        backend.read(lambda _: "read", None, outcomes.append)
+        proposer.write(Operation(Code.SET, b"k", b"v"), 0, outcomes.append)
+        proposer.read(lambda _: "read", None, outcomes.append)
 
     with closing(Members(tmp_path, 1)) as members:
         members.start()
@@ -119,7 +119,7 @@ def test_only_voter_does_not_forward_its_first_requests_to_itself(tmp_path: Path
         assert members.ask_leader("SET k v").success  # makes the commit index durable
         members.stop()
         node, outcomes = members.open(1, listen=free_addresses(1)[0]), list[object]()
-        serve, backend = node.apis.start, node.server.backend
+        serve, proposer = node.apis.start, node.server.proposer
         monkeypatch.setattr(node.apis, "start", serve_at_once)
         node.start()
         wait_until(lambda: len(outcomes) == 2, "the outcomes", 60)
@@ -143,11 +143,11 @@ def test_calls_of_etcds_api_time_out_while_the_disk_hangs(new_members) -> None:
     members = new_members(1)
     members.start()
     node, outcomes = members.leader(), list[object]()
-    backend = node.server.backend
-    backend._timeout = 0.5
+    proposer = node.server.proposer
+    proposer._timeout = 0.5
     with stalled(node):
         node.state.index.changed.append(b"k")
-        backend.read(lambda _: None, None, outcomes.append)
+        proposer.read(lambda _: None, None, outcomes.append)
         wait_until(lambda: outcomes, "the call has timed out")
     assert isinstance(outcomes[0], RpcError)
 
@@ -161,11 +161,11 @@ def test_watches_follow_new_changes_before_the_same_entry_compacts_them(
     node, outcomes, compacted = members.leader(), list[object](), list[int]()
     wait_until(lambda: node.host.etcd_api_enabled, "the history has begun")
     monkeypatch.setattr(node.server.watches, "follow", lambda machine, _: compacted.append(machine.history.compacted))
-    backend, revision = node.server.backend, node.host.revision + 2
+    proposer, revision = node.server.proposer, node.host.revision + 2
     for _ in range(2):
-        backend.write(put_operation(rpc.PutRequest(key=b"k")), 0, outcomes.append)
+        proposer.write(put_operation(rpc.PutRequest(key=b"k")), 0, outcomes.append)
     compaction = rpc.CompactionRequest(revision=revision + 1)
-    backend.write(request_operation(RequestKind.COMPACT, compaction), 0, outcomes.append)
+    proposer.write(request_operation(RequestKind.COMPACT, compaction), 0, outcomes.append)
     wait_until(lambda: len(outcomes) == 3, "all are applied")
     members.close()
     assert node.state.history.compacted == revision
@@ -561,7 +561,7 @@ def test_settings_are_not_proposed_again_while_they_wait_for_their_commit(new_me
     )
     node.start()
     wait_until(lambda: len(proposed) >= 3, "the oldest version, the latest one and the limits are proposed")
-    node._fitting.tick()
+    node._sizer.tick()
     assert len(proposed) == 3
     for write in proposed[:3]:
         write.caller.respond(NotLeader(0))

@@ -27,7 +27,7 @@ from raftkv.core.replica.inputs import Applied, Served, Write
 from raftkv.core.state.auth.auth import Auth, AuthRole, User
 from raftkv.core.state.etcd.leases import LeaseRecord
 from raftkv.core.state.hooks import Hooks
-from raftkv.server.api.authenticator import Guard
+from raftkv.server.api.authenticator import Authenticator
 from raftkv.server.api.etcd.service import EtcdApi
 from raftkv.server.api.native.service import NativeApi
 from raftkv.server.services.auth.callers import Caller, Callers, proof_of_membership
@@ -116,20 +116,20 @@ class Node:
         self.host, self.inputs = FakeHost(), []
         self.host.submit_instead, self.host.etcd_api_enabled = self.inputs.append, True
         self.machine = machine = self.host.machine = Machine(
-            hooks=Hooks(auth_changed=lambda: self._guard.check_open_calls())
+            hooks=Hooks(auth_changed=lambda: self._authenticator.check_open_calls())
         )
         machine.auth, machine.leases[7] = ANN, LeaseRecord(60)
         machine.put(b"a", b"", 7, 1)
         self._server = Server(self.host, replace(limits, max_batch_bytes=1 << 20), 1.0, lambda work: work())
-        self._guard = Guard(self._server)
+        self._authenticator = Authenticator(self._server)
         listener = offline_listener(lambda bug: pytest.fail(repr(bug)), lambda work: None)
         self.find = listener.methods.find
-        self.native = NativeApi(self._server, self._guard, listener)
-        EtcdApi(self._server, self._guard, listener)
+        self.native = NativeApi(self._server, self._authenticator, listener)
+        EtcdApi(self._server, self._authenticator, listener)
 
     def change(self, auth):
         self.machine.auth = auth
-        self._guard.check_open_calls()
+        self._authenticator.check_open_calls()
 
     def call(self, path, *requests, call=None):
         call = call or Call("ann")

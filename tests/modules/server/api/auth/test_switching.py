@@ -15,7 +15,7 @@ from raftkv.common.protocol.requests import RequestKind
 from raftkv.common.rpc.errors import RpcError
 from raftkv.core.replica.inputs import Applied
 from raftkv.server.services.kv.service import KV
-from raftkv.server.services.requests import proposer as backend
+from raftkv.server.services.requests import proposer
 from raftkv.server.services.users.service import UserService
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -99,7 +99,7 @@ def test_read_is_repeated_if_authentication_is_enabled_again_before_its_response
             change_users(leader, ENABLE)
             respond(reader, outcome)
 
-        monkeypatch.setattr(backend._PendingRead, "respond", respond)
+        monkeypatch.setattr(proposer._PendingRead, "respond", respond)
         enabling.append(Thread(target=enable_and_respond))
         enabling[0].start()  # this thread holds the replica's lock
 
@@ -111,8 +111,8 @@ def test_read_is_repeated_if_authentication_is_enabled_again_before_its_response
             client.set("a/1", "v")
             if user:
                 change_users(leader, DISABLE)
-            respond = backend._PendingRead.respond
-            monkeypatch.setattr(backend._PendingRead, "respond", respond_once_enabled)
+            respond = proposer._PendingRead.respond
+            monkeypatch.setattr(proposer._PendingRead, "respond", respond_once_enabled)
             with nullcontext() if user else pytest.raises(Error, match="user name is empty"):
                 client._call(CALL, method, message.SerializeToString())
             enabling[0].join()
@@ -131,9 +131,9 @@ def test_change_of_users_by_a_lagging_member_fails_once_authentication_is_on(is_
         enqueue=lambda write: write.caller.respond(Applied(machine.enter(write.proposal.kind, write.proposal.payload))),
         is_batching=lambda: False,
     )
-    kv_backend = backend.Backend(host, SimpleNamespace(flush=lambda: None), timeout=10.0)
-    kv = KV(kv_backend, sorter=None, run_in_background=None, max_operations=128)
-    users = UserService(host, kv, kv_backend, tokens=None, passwords=None, run_in_background=None)
+    kv_proposer = proposer.Proposer(host, SimpleNamespace(flush=lambda: None), timeout=10.0)
+    kv = KV(kv_proposer, sorter=None, run_in_background=None, max_operations=128)
+    users = UserService(host, kv, kv_proposer, tokens=None, passwords=None, run_in_background=None)
     users.change(rpc.AuthUserAddRequest(name="eve", options={"no_password": True}), UNCHECKED, replies.append)
     assert ("eve" in machine.auth.users) == (not is_enabled)
     assert ([reply.kind for reply in replies if isinstance(reply, RpcError)] == [OLD_AUTH_REVISION]) == is_enabled

@@ -10,7 +10,7 @@ from raftkv.core.state.machine import StateMachine
 from raftkv.core.state.profiles import Profile
 from raftkv.server.api.etcd.cluster import ClusterService
 from raftkv.server.services import failures
-from raftkv.server.services.membership.profiles import Directory
+from raftkv.server.services.membership.profiles import MemberProfiles
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.fake_host import LIMITS, UNCHECKED
 from tests.support.long_tests import quick_test
@@ -29,8 +29,8 @@ class Follower:
         self.changes: list[Change] = []
         self.replies: list[Any] = []
         self.membership.tls = None
-        parts: Any = SimpleNamespace(host=self, backend=self, member_changes=self, limits=LIMITS)
-        parts.directory, parts.run_in_background = Directory(parts.host, Profile()), lambda work: work()
+        parts: Any = SimpleNamespace(host=self, proposer=self, member_changes=self, limits=LIMITS)
+        parts.profiles, parts.run_in_background = MemberProfiles(parts.host, Profile()), lambda work: work()
         self.cluster = ClusterService(parts, has_tls=False)
 
     def status(self) -> Any:
@@ -40,7 +40,7 @@ class Follower:
         return rpc.ResponseHeader(revision=revision)
 
     def read(self, read: Any, caller: Any, done: Any) -> None:
-        """As `Backend.read` does, get all entries that the leader has applied."""
+        """As `Proposer.read` does, get all entries that the leader has applied."""
         self.configuration = Configuration(frozenset({1, 2, 4}), addresses={1: "one:1", 2: "moved:2", 4: "four:4"})
         done(None)
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from raftkv.core.replica.replica import ReplicaStatus
-from raftkv.server.services.admission.states import Admission, Kind, Rule, State
+from raftkv.server.services.admission.states import Kind, Rule, ServingState, State
 from raftkv.server.services.failures import NO_CONNECTION, NO_LEADER, NOT_FOR_LEARNERS, SERVER_STOPPED
 
 SERVING = ReplicaStatus("follower", 3, 1, 1, 1, 1, False)
@@ -20,7 +20,7 @@ class Member:
     def __init__(self, status, monkeypatch):
         self.status, self.now = status, 100.0
         monkeypatch.setattr(time, "monotonic", lambda: self.now)
-        self.admission = Admission(lambda: self.status, 0.5, 6.0)
+        self.serving_state = ServingState(lambda: self.status, 0.5, 6.0)
 
     def change(self, **fields):
         self.status = replace(self.status, **fields)
@@ -28,19 +28,19 @@ class Member:
     def tick(self, count=1, seconds=0.1):
         for _ in range(count):
             self.now += seconds
-            self.admission.tick()
+            self.serving_state.tick()
 
     def watch(self, is_open=False):
-        return self.admission.verdict(Kind.WATCH, requires_leader=True, is_open=is_open)
+        return self.serving_state.verdict(Kind.WATCH, requires_leader=True, is_open=is_open)
 
 
 def test_learner_serves_writes_as_soon_as_it_has_a_vote(monkeypatch):
     member = Member(replace(SERVING, has_vote=False), monkeypatch)
     member.tick()
-    assert member.admission.verdict(Kind.WRITE) is NO_CONNECTION
-    assert member.admission.verdict(Kind.WRITE, is_open=True) is NOT_FOR_LEARNERS, "a stream may have had an effect"
+    assert member.serving_state.verdict(Kind.WRITE) is NO_CONNECTION
+    assert member.serving_state.verdict(Kind.WRITE, is_open=True) is NOT_FOR_LEARNERS, "a stream may have had an effect"
     member.change(has_vote=True)
-    assert member.admission.verdict(Kind.WRITE) is Rule.SERVE, "at once, not only after the next tick"
+    assert member.serving_state.verdict(Kind.WRITE) is Rule.SERVE, "at once, not only after the next tick"
 
 
 def test_removed_member_serves_again_when_it_is_a_member_again(monkeypatch):
@@ -52,24 +52,24 @@ def test_removed_member_serves_again_when_it_is_a_member_again(monkeypatch):
 
 def test_founding_member_is_starting_until_it_has_caught_up_and_has_its_vote(monkeypatch):
     member, ends = Member(NEW, monkeypatch), []
-    member.admission.waiting["a call"] = lambda: ends.append(member.admission.state)
+    member.serving_state.waiting["a call"] = lambda: ends.append(member.serving_state.state)
     for fields in ({}, {"leader_id": 1, "last_log_index": 2, "has_vote": False}, {"has_caught_up": True}):
         member.change(**fields)
         member.tick()
-        assert member.admission.state is State.STARTING
+        assert member.serving_state.state is State.STARTING
     member.change(has_vote=True)
-    member.admission.follow_start()
+    member.serving_state.follow_start()
     assert ends == [State.SERVING]
     member.change(has_vote=False)
-    assert member.admission.state is State.LEARNER
+    assert member.serving_state.state is State.LEARNER
 
 
 def test_member_that_hears_nobody_is_empty_after_its_start(monkeypatch):
     member = Member(NEW, monkeypatch)
     member.tick(65)
-    assert member.admission.state is State.EMPTY
+    assert member.serving_state.state is State.EMPTY
     member.change(leader_id=1, last_log_index=5)
-    assert member.admission.state is State.CATCHING_UP, "although its log gives it a vote"
+    assert member.serving_state.state is State.CATCHING_UP, "although its log gives it a vote"
 
 
 def test_empty_member_of_a_known_cluster_refuses_at_once(monkeypatch):
@@ -80,11 +80,11 @@ def test_empty_member_of_a_known_cluster_refuses_at_once(monkeypatch):
 def test_final_state_never_changes(state, monkeypatch):
     member = Member(SERVING, monkeypatch)
     member.tick()
-    member.admission.end_in(state)
-    assert not member.admission.is_serving
-    member.admission.end_in(State.STOPPING)
+    member.serving_state.end_in(state)
+    assert not member.serving_state.is_serving
+    member.serving_state.end_in(State.STOPPING)
     member.tick()
-    assert (member.admission.state, member.admission.is_serving) == (state, False)
+    assert (member.serving_state.state, member.serving_state.is_serving) == (state, False)
 
 
 def test_stream_that_requires_a_leader_outlives_a_pause_of_the_process_but_not_a_partition(monkeypatch):
@@ -98,7 +98,7 @@ def test_stream_that_requires_a_leader_outlives_a_pause_of_the_process_but_not_a
     member.change(leader_id=0)
     member.tick(16)
     assert member.watch(is_open=True) is NO_LEADER
-    assert member.admission.verdict(Kind.WATCH, is_open=True) is Rule.SERVE
+    assert member.serving_state.verdict(Kind.WATCH, is_open=True) is Rule.SERVE
 
 
 def test_leader_is_expected_only_after_the_start_and_in_a_new_term(monkeypatch):

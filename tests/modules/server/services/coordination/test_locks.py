@@ -12,7 +12,7 @@ from raftkv.server.services import failures
 from raftkv.server.services.auth.callers import Callers
 from raftkv.server.services.coordination.locks import Locks
 from raftkv.server.services.kv.service import KV
-from raftkv.server.services.requests.proposer import Backend
+from raftkv.server.services.requests.proposer import Proposer
 from raftkv.wire.etcd import lock_pb2 as locks
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.fake_host import UNCHECKED
@@ -42,7 +42,7 @@ class Member:
         self.writes = []
         self.responses = []
         self.state = machine
-        kv = KV(Backend(self, self, 60.0), Sorter(machine, None), None, 100)
+        kv = KV(Proposer(self, self, 60.0), Sorter(machine, None), None, 100)
         leases = SimpleNamespace(grant=lambda _, caller, reply: reply(rpc.LeaseGrantResponse(ID=LEASE)))
         self.watchers = []
         hub = SimpleNamespace(run_soon=lambda work: work(), add=self.watchers.append, remove=self.watchers.remove)

@@ -6,7 +6,7 @@ from raftkv.core.state.sorting import Sorter
 from raftkv.server.services.failures import TOO_MANY_READS
 from raftkv.server.services.kv import range_reads
 from raftkv.server.services.kv.service import KV
-from raftkv.server.services.requests.proposer import Backend
+from raftkv.server.services.requests.proposer import Proposer
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.modules.server.services.kv.test_service import leader_with
 from tests.support.compiled import plain_only
@@ -20,8 +20,8 @@ class Reader:
         for number in range(1100):
             machine.put(b"%04d" % number, b"", 0, 1)
         self.background, self.replies, self.lacks_budget = [], [], False
-        backend, sorter = Backend(leader_with(machine), link=None, timeout=10.0), Sorter(machine, None)
-        self.kv = KV(backend, sorter, self.background.append, 128, lacks_budget=lambda _: self.lacks_budget)
+        proposer, sorter = Proposer(leader_with(machine), link=None, timeout=10.0), Sorter(machine, None)
+        self.kv = KV(proposer, sorter, self.background.append, 128, lacks_budget=lambda _: self.lacks_budget)
 
     def read(self, name, **options):
         request = rpc.RangeRequest(key=b"\0", range_end=b"\0", **options)

@@ -136,7 +136,7 @@ def test_all_members_drop_what_the_leader_finds_too_old(tmp_path):
         leader, outcomes = members.elect(1), []
         wait_until(lambda: leader.host.etcd_api_enabled, "the history has begun")
         for _ in range(3):
-            leader.server.backend.write(put_operation(rpc.PutRequest(key=b"k")), 0, outcomes.append)
+            leader.server.proposer.write(put_operation(rpc.PutRequest(key=b"k")), 0, outcomes.append)
         wait_until(lambda: len(outcomes) == 3, "all are applied")
         nodes = members.nodes.values()
         wait_until(

@@ -18,7 +18,7 @@ from raftkv.core.state.sorting import Sorter
 from raftkv.server.services.failures import AUTH_ENABLED
 from raftkv.server.services.kv.service import KV
 from raftkv.server.services.methods import serve
-from raftkv.server.services.requests.proposer import Backend
+from raftkv.server.services.requests.proposer import Proposer
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.fake_host import UNCHECKED
 from tests.support.request_machine import Machine
@@ -48,7 +48,7 @@ def test_transaction_that_reads_many_keys_does_so_in_the_background(request_of_m
         machine.write(b"%04d" % n)
     host = leader_with(machine)
     background, replies = [], []
-    kv = KV(Backend(host, link=None, timeout=10.0), Sorter(machine, None), background.append, max_operations=128)
+    kv = KV(Proposer(host, link=None, timeout=10.0), Sorter(machine, None), background.append, max_operations=128)
     kv.txn(rpc.TxnRequest(**request_of_many), UNCHECKED, replies.append)
     assert not replies
     revision = machine.revision
@@ -64,8 +64,8 @@ def test_transaction_that_reads_many_keys_does_so_in_the_background(request_of_m
 def test_read_that_waits_for_the_sorting_of_keys_fails_if_authentication_is_enabled():
     machine = Machine()
     host = leader_with(machine)
-    backend, sorter = Backend(host, link=None, timeout=10.0), Sorter(machine, lambda read: read(machine))
-    kv, replies = KV(backend, sorter, None, max_operations=128), []
+    proposer, sorter = Proposer(host, link=None, timeout=10.0), Sorter(machine, lambda read: read(machine))
+    kv, replies = KV(proposer, sorter, None, max_operations=128), []
     for enabled in (False, True):
         machine.index.changed = [b"key"] * 30_000
         kv.range(rpc.RangeRequest(**EVERYTHING), UNCHECKED, replies.append)
@@ -106,7 +106,7 @@ def test_encoded_range_has_the_bytes_of_the_usual_response(has_lease, key, value
     host, replies = leader_with(machine), []
     host.state = machine
     host.read_with_revision = lambda key: (machine.find(key), machine.revision) if has_lease else None
-    kv = KV(Backend(host, link=None, timeout=10.0), Sorter(machine, None), None, max_operations=128)
+    kv = KV(Proposer(host, link=None, timeout=10.0), Sorter(machine, None), None, max_operations=128)
     for method in (kv.range, kv.encoded_range):
         serve(method, rpc.RangeRequest(key=key, **options), UNCHECKED, replies.append)
     usual, encoded = (each.SerializeToString() if isinstance(each, rpc.RangeResponse) else each for each in replies)
@@ -120,12 +120,12 @@ def test_encoded_range_has_the_bytes_of_the_usual_response(has_lease, key, value
 @pytest.mark.parametrize("term", [0, 1, 300])
 def test_encoded_header_equals_the_message(revision, term):
     host = SimpleNamespace(cluster_id=1, member_id=(1 << 64) - 1, term=term, etcd_api_enabled=False)
-    backend = Backend(host, link=None, timeout=10.0)
+    proposer = Proposer(host, link=None, timeout=10.0)
     for host.cluster_id in (1, 2):  # it gets its id when it begins to serve
-        assert rpc.ResponseHeader.FromString(backend.encoded_header(revision)) == backend.header(revision)
+        assert rpc.ResponseHeader.FromString(proposer.encoded_header(revision)) == proposer.header(revision)
         host.etcd_api_enabled = True
     host.term += 1
-    assert rpc.ResponseHeader.FromString(backend.encoded_header(revision)) == backend.header(revision)
+    assert rpc.ResponseHeader.FromString(proposer.encoded_header(revision)) == proposer.header(revision)
 
 
 def test_header_is_not_kept_if_the_cluster_gets_its_id_meanwhile():
@@ -138,8 +138,8 @@ def test_header_is_not_kept_if_the_cluster_gets_its_id_meanwhile():
             before, self.etcd_api_enabled = self.etcd_api_enabled, True
             return 2 if before else 1
 
-    backend = Backend(Host(), link=None, timeout=10.0)
-    clusters = [rpc.ResponseHeader.FromString(backend.encoded_header(1)).cluster_id for _ in range(2)]
+    proposer = Proposer(Host(), link=None, timeout=10.0)
+    clusters = [rpc.ResponseHeader.FromString(proposer.encoded_header(1)).cluster_id for _ in range(2)]
     assert clusters == [1, 2]
 
 

@@ -15,7 +15,7 @@ from raftkv.server.services.kv.service import KV
 from raftkv.server.services.leases import lessor
 from raftkv.server.services.leases.limit import LeaseLimit
 from raftkv.server.services.leases.service import NEEDS_LOGIN, LeaseService
-from raftkv.server.services.requests.proposer import Backend
+from raftkv.server.services.requests.proposer import Proposer
 from raftkv.server.services.steps import run_steps
 from raftkv.tools.shell.commands.options import lease_id
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -55,10 +55,10 @@ class Member:
         self.inputs = []
         self.batches = 0
         """The number of applied entries with revocations."""
-        self.backend = backend = Backend(self, self, 60.0)
+        self.proposer = proposer = Proposer(self, self, 60.0)
         self.leases = LeaseService(
-            backend,
-            KV(backend, None, None, 100),
+            proposer,
+            KV(proposer, None, None, 100),
             Callers(self.machine, str),
             self,
             self._read,

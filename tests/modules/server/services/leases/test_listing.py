@@ -6,7 +6,7 @@ from raftkv.common.protocol import signatures as ops
 from raftkv.server.services.auth.callers import Callers
 from raftkv.server.services.failures import TIMED_OUT
 from raftkv.server.services.leases.listing import LeaseListing
-from raftkv.server.services.requests.proposer import Backend
+from raftkv.server.services.requests.proposer import Proposer
 from raftkv.server.services.steps import run_steps
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.modules.core.state.test_deadlines import run
@@ -21,15 +21,15 @@ class Member:
         run(self.machine, *[ops.SetWithTtl(b"%d" % number, b"", 60) for number in range(keys)])
         self.background = []
         self.responses = []
-        self.backend = Backend(leader_with(self.machine), link=None, timeout=10.0)
-        self._listing = LeaseListing(self.backend, self.background.append, **options)
+        self.proposer = Proposer(leader_with(self.machine), link=None, timeout=10.0)
+        self._listing = LeaseListing(self.proposer, self.background.append, **options)
 
     def ask(self):
         run_steps(self._listing.read(Callers(self.machine, str).unchecked), self.responses.append)
 
     def expected(self):
         leases = [{"ID": id} for id in (*self.machine.leases, *self.machine.leases.deadlines)]
-        return rpc.LeaseLeasesResponse(header=self.backend.header(self.machine.revision), leases=leases)
+        return rpc.LeaseLeasesResponse(header=self.proposer.header(self.machine.revision), leases=leases)
 
 
 def test_short_list_needs_no_other_thread():
@@ -83,9 +83,9 @@ def test_list_that_has_failed_does_not_block_the_next(monkeypatch):
     member.ask()
     member.ask()
     with monkeypatch.context() as patch:
-        patch.setattr(member.backend.host, "enqueue", lambda _: None)
+        patch.setattr(member.proposer.host, "enqueue", lambda _: None)
         member.background.pop()()
-    member.backend.fail_all(TIMED_OUT)
+    member.proposer.fail_all(TIMED_OUT)
     member.ask()
     member.background.pop()()
     first, failed, last = member.responses

@@ -161,7 +161,7 @@ def test_large_write_is_forwarded_for_as_long_as_its_call_waits(monkeypatch):
     server = Server(host, LIMITS, 1.0, print)
     for size in (1, 1 << 19):
         operation = put_operation(rpc.PutRequest(key=b"k", value=bytes(size)))
-        server.backend.write(operation, 0, lambda outcome, size=size: timed_out.append((size, outcome)))
+        server.proposer.write(operation, 0, lambda outcome, size=size: timed_out.append((size, outcome)))
     for waiting in (1, 0):
         now += server.timeout
         server.tick()

@@ -1,4 +1,4 @@
-"""Reads and writes through the backend."""
+"""Reads and writes through the proposer."""
 
 import time
 from types import SimpleNamespace
@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from raftkv.common.protocol.operations import Code, Operation, Result, Status, decode_batch
 from raftkv.core.replica.inputs import Applied, NotLeader, Served
 from raftkv.server.services import failures
-from raftkv.server.services.requests.proposer import Backend
+from raftkv.server.services.requests.proposer import Proposer
 from tests.support.compiled import plain_only
 
 
@@ -14,11 +14,11 @@ from tests.support.compiled import plain_only
 def test_bug_in_a_read_fails_that_call_alone():
     """An exception in the replica's round would stop the node, and the client would go on to the next one."""
     host = SimpleNamespace(is_leader=True, enqueue=lambda item: item.caller.respond(Served(item.read(None))))
-    backend = Backend(host, link=None, timeout=10.0)
+    proposer = Proposer(host, link=None, timeout=10.0)
     outcomes = []
     for serializable in (True, False):
-        backend.read(lambda machine: machine.missing, None, outcomes.append, serializable)
-    backend.read_as_leader(lambda machine: machine.missing, outcomes.append)
+        proposer.read(lambda machine: machine.missing, None, outcomes.append, serializable)
+    proposer.read_as_leader(lambda machine: machine.missing, outcomes.append)
     assert outcomes == [failures.INTERNAL] * 3
 
 
@@ -26,7 +26,7 @@ def test_bug_in_a_read_fails_that_call_alone():
 def test_follower_reads_only_when_it_has_applied_the_read_index():
     queries, asked = [], []
     host = SimpleNamespace(is_leader=False, submit=queries.append, is_batching=lambda: True)
-    Backend(host, SimpleNamespace(read_index=lambda done, _: asked.append(done)), 10.0).read(
+    Proposer(host, SimpleNamespace(read_index=lambda done, _: asked.append(done)), 10.0).read(
         lambda _: None, None, lambda _: None
     )
     assert not queries
@@ -73,11 +73,11 @@ def put(key, value=b""):
 
 def test_writes_that_arrive_together_share_an_entry():
     host, outcomes = Leader(), []
-    backend = Backend(host, Forwarded(), 10.0, max_batch_bytes=2000)
+    proposer = Proposer(host, Forwarded(), 10.0, max_batch_bytes=2000)
     for key, size in ((b"a", 1), (b"b", 1), (b"c", 3000), (b"d", 1), (b"e", 997), (b"f", 2)):
-        backend.write(put(key, bytes(size)), 0, lambda outcome, key=key: outcomes.append((key, outcome)))
+        proposer.write(put(key, bytes(size)), 0, lambda outcome, key=key: outcomes.append((key, outcome)))
     assert not host.writes
-    backend.flush()
+    proposer.flush()
     assert keys_of(host.writes) == [[b"a", b"b"], [b"c"], [b"d", b"e"], [b"f"]]
     host.writes[0].caller.respond(Applied([Result(Status.DONE, 1), Result(Status.DONE, 2)]))
     assert outcomes == [(b"a", Result(Status.DONE, 1)), (b"b", Result(Status.DONE, 2))]
@@ -86,41 +86,41 @@ def test_writes_that_arrive_together_share_an_entry():
 def test_follower_acknowledges_no_write_once_no_majority_can_store_it():
     host, link, outcomes = Leader(), Forwarded(), []
     host.is_leader = False
-    backend = Backend(host, link, 10.0)
-    backend.write(put(b"in flight"), 0, outcomes.append)
-    backend.flush()
+    proposer = Proposer(host, link, 10.0)
+    proposer.write(put(b"in flight"), 0, outcomes.append)
+    proposer.flush()
     host.lacks_majority = True
     link.done[0](Result(Status.DONE, 1))
-    backend.write(put(b"later"), 0, outcomes.append)
-    backend.flush()
+    proposer.write(put(b"later"), 0, outcomes.append)
+    proposer.flush()
     assert link.keys == [b"in flight"]
     assert outcomes == [failures.TIMED_OUT, failures.NOT_STORABLE]
 
 
 def test_large_write_gets_more_time_and_delays_no_other_timeout(monkeypatch):
-    backend, now = Backend(Leader(), Forwarded(), 10.0), 0.0
+    proposer, now = Proposer(Leader(), Forwarded(), 10.0), 0.0
     monkeypatch.setattr(time, "monotonic", lambda: now)
     timed_out_at = {}
     for size in (1 << 20, 100):
-        backend.write(Operation(Code.SET, b"k", bytes(size)), 0, lambda _, size=size: timed_out_at.update({size: now}))
+        proposer.write(Operation(Code.SET, b"k", bytes(size)), 0, lambda _, size=size: timed_out_at.update({size: now}))
     while now < 60:
         now += 1.0
-        backend.tick()
+        proposer.tick()
     assert timed_out_at == {100: 10.0, 1 << 20: 30.0}
 
 
 def test_writes_of_an_entry_go_to_the_next_leader_unless_their_time_is_over(monkeypatch):
     host, link = Leader(), Forwarded()
-    backend = Backend(host, link, 10.0)
+    proposer = Proposer(host, link, 10.0)
     now = time.monotonic()
     monkeypatch.setattr(time, "monotonic", lambda: now)
     outcomes = []
-    backend.write(put(b"early"), 0, outcomes.append)
+    proposer.write(put(b"early"), 0, outcomes.append)
     now += 9.0
-    backend.write(put(b"late"), 0, outcomes.append)
-    backend.flush()
+    proposer.write(put(b"late"), 0, outcomes.append)
+    proposer.flush()
     now += 2.0
-    backend.tick()
+    proposer.tick()
     assert outcomes == [failures.TIMED_OUT]
     [write] = host.writes
     assert write.caller.is_waiting()
@@ -133,30 +133,30 @@ def test_follower_wants_commits_after_a_callers_read_but_not_after_a_probe(monke
     host, now = Leader(), 0.0
     host.is_leader = False
     monkeypatch.setattr(time, "monotonic", lambda: now)
-    backend = Backend(host, SimpleNamespace(read_index=lambda *_: None), 10.0)
+    proposer = Proposer(host, SimpleNamespace(read_index=lambda *_: None), 10.0)
     for serializable in (True, False):
-        backend.read(lambda _: None, None, lambda _: None, serializable)
-        assert not backend.wants_commits
-        backend.read(lambda _: None, SimpleNamespace(is_unchecked=False), lambda _: None, serializable)
-        assert backend.wants_commits
+        proposer.read(lambda _: None, None, lambda _: None, serializable)
+        assert not proposer.wants_commits
+        proposer.read(lambda _: None, SimpleNamespace(is_unchecked=False), lambda _: None, serializable)
+        assert proposer.wants_commits
         now += 10.0
-        backend.tick()
-        assert not backend.wants_commits
+        proposer.tick()
+        assert not proposer.wants_commits
 
 
 @plain_only
 def test_extended_timeouts_apply_only_to_later_calls_and_only_while_enabled(monkeypatch):
-    backend = Backend(Leader(), link=None, timeout=10.0)
+    proposer = Proposer(Leader(), link=None, timeout=10.0)
     earlier, later = [], []
-    backend.read_as_leader(len, earlier.append)
-    backend.extend_timeouts(True)
-    backend.read_as_leader(len, later.append)
-    backend.extend_timeouts(True)
+    proposer.read_as_leader(len, earlier.append)
+    proposer.extend_timeouts(True)
+    proposer.read_as_leader(len, later.append)
+    proposer.extend_timeouts(True)
     now = time.monotonic() + 11
     monkeypatch.setattr(time, "monotonic", lambda: now)
-    backend.tick()
+    proposer.tick()
     assert (earlier, later) == ([failures.TIMED_OUT], [])
-    backend.extend_timeouts(False)
+    proposer.extend_timeouts(False)
     now += 11
-    backend.tick()
+    proposer.tick()
     assert later == [failures.TIMED_OUT]

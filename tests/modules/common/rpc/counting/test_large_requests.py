@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import grpc
 
 from raftkv.common.rpc.connection import RpcMethod
-from raftkv.common.rpc.counting.limits import GateTicket, Loan, RequestGate
+from raftkv.common.rpc.counting.limits import GateTicket, LargeRequestLimiter, Loan
 from raftkv.common.rpc.messages import HEAD_BYTES
 from raftkv.common.rpc.server import RpcServer
 from tests.support.processes import wait_until
@@ -14,7 +14,7 @@ from tests.support.processes import wait_until
 
 class Gate:
     def __init__(self):
-        self.gate = RequestGate(limit=100, window=10, queue_limit=lambda: 200, submit=lambda start: start())
+        self.gate = LargeRequestLimiter(limit=100, window=10, queue_limit=lambda: 200, submit=lambda start: start())
         self.started = []
 
     def enter(self, name, size, is_complete=False):
@@ -62,7 +62,7 @@ def test_loans_share_an_allowance_and_shrink_only_by_what_has_arrived():
 
 def test_slow_streams_leave_the_allowance_to_a_busy_one():
     window = 64 << 10
-    gate = RequestGate(4 << 20, window, lambda: 0, lambda start: start())
+    gate = LargeRequestLimiter(4 << 20, window, lambda: 0, lambda start: start())
     slow, busy = [Loan() for _ in range(50)], Loan()
     for minute in range(1, 61):
         for loan in slow:
@@ -92,7 +92,7 @@ def test_streams_whose_receivers_hold_requests_of_mixed_sizes_all_finish():
     print("seed", seed)
     choose = random.Random(seed).choice
     bugs = []
-    gate = RequestGate(1 << 20, 1 << 16, lambda: 1 << 20, lambda work: server.default_loop.submit(work))
+    gate = LargeRequestLimiter(1 << 20, 1 << 16, lambda: 1 << 20, lambda work: server.default_loop.submit(work))
     method = lambda _: RpcMethod(Holding, server.default_loop)  # noqa: E731
     server = RpcServer(method, bugs.append, bugs.append, 8 << 20, 100, 100, run_queued=lambda: None, gate=gate)
     address = f"127.0.0.1:{server.listen('127.0.0.1:0')}"
