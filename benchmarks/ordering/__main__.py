@@ -25,7 +25,7 @@ from benchmarks.command import run_command
 from benchmarks.everyday.load import fill
 from benchmarks.sizes.harness import three_nodes
 from raftkv import AsyncClient
-from tests.support.releases import LAST_RELEASE, program_of
+from tests.support.releases import LAST_RELEASE, copy_for, program_of
 
 _PLAIN: Final = "plain"
 _RELEASED: Final = "plain, in the last release"
@@ -54,7 +54,8 @@ def _measure_machines(situations: dict[str, Situation], rounds: int) -> None:
         released = program_of(LAST_RELEASE, Path(stack.enter_context(tempfile.TemporaryDirectory()))).parent
 
         def start(source: Path, situation: Situation) -> subprocess.Popen[str]:
-            command = [sys.executable, str(Path(__file__).with_name("machine.py")), *map(str, situation)]
+            program = Path(__file__).with_name("machine.py")
+            command = [sys.executable, program if source == ROOT else copy_for(source, program), *map(str, situation)]
             environment = {**os.environ, "PYTHONPATH": str(source), "PYTHONHASHSEED": "0"}
             pipe = subprocess.PIPE
             return stack.enter_context(subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True, env=environment))

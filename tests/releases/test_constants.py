@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from tests.support.releases import LAST_RELEASE, ROOT, program_of
+from tests.support.releases import LAST_RELEASE, ROOT, program_of, sources_of
 
 HARMLESS = {
     "protocol/versions.py: OLDEST_PEER_VERSION": "only decides which version a leader proposes without reports",
@@ -38,16 +38,11 @@ def constants_in(source):
 
 def constants_of(project):
     """Return the constants of `state/`, and of the modules of `protocol/` from which it imports names."""
-    package = project / "raftkv"
-    sources = {path: path.read_text("utf-8") for path in (package / "state").rglob("*.py")}
+    files = sources_of(project)
+    sources = {file: text for file, text in files.items() if file.startswith("state/")}
     for module in re.findall(r"from raftkv\.protocol\.(\w+) import", "".join(sources.values())):
-        path = package / "protocol" / f"{module}.py"
-        sources[path] = path.read_text("utf-8")
-    return {
-        f"{path.relative_to(package).as_posix()}: {name}": value
-        for path, source in sources.items()
-        for name, value in constants_in(source).items()
-    }
+        sources[f"protocol/{module}.py"] = files[f"protocol/{module}.py"]
+    return {f"{file}: {name}": value for file, text in sources.items() for name, value in constants_in(text).items()}
 
 
 def changes(then, now):

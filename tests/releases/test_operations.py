@@ -1,11 +1,10 @@
 """Released operations never change, and no new one claims a released version: members would diverge.
 
-operations.json is the table of the latest of FROZEN_MACHINES, as released_machine.py prints it. A test compares the
-two, so a new row can't join the file.
+operations.json is the table of the latest of FROZEN_MACHINES, copy_for, as released_machine.py prints it. A test
+compares the two, so a new row can't join the file.
 """
 
 import json
-import os
 import random
 import subprocess
 import sys
@@ -24,7 +23,7 @@ from tests.modules.core.state import test_quotas
 from tests.modules.core.state.coordination.test_rows import draw_operation
 from tests.releases import released_machine
 from tests.support.long_tests import quick_test, slow_variants
-from tests.support.releases import FROZEN_MACHINES, program_of
+from tests.support.releases import FROZEN_MACHINES, copy_for, program_of
 from tests.support.request_machine import SETTINGS
 from tests.support.workers import Workplace
 
@@ -70,12 +69,12 @@ def random_log(version, limit):
 
 @slow_variants
 @pytest.mark.parametrize("limit", [0, 2500])
-@pytest.mark.parametrize("version", sorted(FROZEN_MACHINES, reverse=True))
+@pytest.mark.parametrize("version", sorted(FROZEN_MACHINES, copy_for, reverse=True))
 def test_release_has_this_table_and_the_same_effects(version, limit, tmp_path):
     entries = [*random_log(version, limit)]
-    environment = {**os.environ, "PYTHONPATH": str(program_of(FROZEN_MACHINES[version], tmp_path).parent)}
-    command = [sys.executable, released_machine.__file__]
-    released = json.loads(subprocess.check_output(command, input=json.dumps(entries).encode(), env=environment))
+    release = program_of(FROZEN_MACHINES[version], tmp_path).parent
+    command = [sys.executable, copy_for(release, released_machine.__file__)]
+    released = json.loads(subprocess.check_output(command, input=json.dumps(entries).encode()))
     assert released["table"] == {name: row for name, row in RELEASED.items() if row[1] <= version}
     for entry, now, then in zip(entries, released_machine.outcomes(entries), released["outcomes"], strict=True):
         assert now == then, entry

@@ -11,7 +11,7 @@ import pytest
 
 from tests.releases.definitions import checksum, definitions_of, state_machine_in
 from tests.releases.test_constants import constants_of
-from tests.support.releases import LAST_RELEASE, ROOT, program_of, ungrouped
+from tests.support.releases import LAST_RELEASE, ROOT, program_of, sources_of
 
 HARMLESS = {
     "state/etcd/transactions.py: _holds 03b3c4c7": "the bytes that it leaves out decide no comparison",
@@ -56,13 +56,6 @@ class Difference(NamedTuple):
     diff: str
     checksum: str
     """Of the definition as it is now, and of the new definitions that it uses."""
-
-
-def sources_of(project):
-    """Return the text of each file. Paths and imports are as in 1.10.0, whose folders were not grouped."""
-    package = project / "raftkv"
-    files = {path.relative_to(package).as_posix(): path.read_text("utf-8") for path in package.rglob("*.py")}
-    return {re.sub("^(core|common)/", "", file): ungrouped(text) for file, text in files.items()}
 
 
 def of_state_machine(sources):

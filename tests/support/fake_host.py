@@ -350,7 +350,7 @@ def fake_node(
     receiver = SnapshotReceiver(host, IncomingSnapshot(lambda: storage.begin_snapshot()), notes.append)
     core = Server(host, limits, 1.0, server.run_call)
     peer_calls = host.peer_calls = PeerCalls(core, 5.0, receiver, lambda *_: None, server.needs_proof)
-    peers = PeerApi(peer_calls, server, core.directory)
+    peers = PeerApi(peer_calls, server, core.profiles)
     authenticator = Authenticator(core)
     native = NativeApi(core, authenticator, server)
     register_health(server.methods, server.client_loop)

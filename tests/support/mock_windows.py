@@ -71,8 +71,8 @@ class MockFiles:
             "fcntl": SimpleNamespace(),
         }
         vars(imports["os"]).pop("fdatasync", None)
-        imports["raftkv.core.storage"] = SimpleNamespace(windows=_load("storage/windows.py", imports))
-        self.module = _load("storage/disk.py", imports)
+        imports["raftkv.core.storage"] = SimpleNamespace(windows=_load("core/storage/windows.py", imports))
+        self.module = _load("core/storage/disk.py", imports)
         self.disk = self.module.OS_DISK
 
     def _exported(self, name, function):
@@ -120,8 +120,8 @@ class MockSockets:
         """The code and the input of each WSAIoctl."""
         winsock = SimpleNamespace(select=self._select, WSAIoctl=self._control)
         imports = {"ctypes": _like(ctypes, WinDLL=lambda *_, **__: winsock, FormatError=lambda _: _TRANSLATED)}
-        imports["raftkv.common.rpc.sockets"] = SimpleNamespace(windows=_load("system/winsock.py", imports, build))
-        self.module = _load("system/sockets.py", imports)
+        imports["raftkv.common.system"] = SimpleNamespace(winsock=_load("common/system/winsock.py", imports, build))
+        self.module = _load("common/system/sockets.py", imports)
 
     def _control(self, handle, code, value, size, *_):
         self.controls.append((code.value, value[:size]))

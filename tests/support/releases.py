@@ -58,6 +58,21 @@ def ungrouped(source):
     return re.sub(r"raftkv\.(?:core|common)\.", "raftkv.", source)
 
 
+def sources_of(project):
+    """Return the text of each file. Paths and imports are as in 1.10.0, whose folders were not grouped."""
+    package = project / "raftkv"
+    files = {path.relative_to(package).as_posix(): path.read_text("utf-8") for path in package.rglob("*.py")}
+    return {re.sub("^(core|common)/", "", file): ungrouped(text) for file, text in files.items()}
+
+
+def copy_for(release, program):
+    """Copy a program into an unpacked release, with imports that work there. Returns the copy."""
+    source = Path(program).read_text("utf-8")
+    copy = release / Path(program).name
+    copy.write_text(source if (release / "raftkv/core").exists() else ungrouped(source), "utf-8")
+    return copy
+
+
 if __name__ == "__main__" and (missing := [commit for commit in COMMITS if not has_commit(commit)]):
     sys.exit(
         f"the compatibility tests need commits that this checkout lacks ({' '.join(missing)}): run `git fetch --tags`, "

@@ -29,7 +29,7 @@ from raftkv.server.api.authenticator import Authenticator
 from raftkv.server.api.etcd import watch_stream as stream
 from raftkv.server.api.etcd.service import EtcdApi
 from raftkv.server.api.native.service import NativeApi
-from raftkv.server.api.state_gate import Gate
+from raftkv.server.api.state_gate import StateGate
 from raftkv.server.config import NodeConfig
 from raftkv.server.node.settings import service_limits
 from raftkv.server.peers.membership import Membership
@@ -147,7 +147,7 @@ class Service:
         self.link, self.before_compaction, self.auth_changed = server.link, server.applied, guard.check_open_calls
         self._native = NativeApi(server, guard, listener)
         EtcdApi(server, guard, listener)
-        self._gate = Gate(server.serving_state, listener.methods, self._later, guard.note_limit)
+        self._gate = StateGate(server.serving_state, listener.methods, self._later, guard.note_limit)
         connections.servers[self.name] = self
         self._repeat(TICK_S, self._tick)
         self._repeat(LOOK_S, self._server.leases.lessor.check)

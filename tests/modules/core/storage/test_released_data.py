@@ -46,7 +46,7 @@ from raftkv.core.storage.snapshot_file import SnapshotFile
 from raftkv.server.config import load_config
 from raftkv.server.peers.bootstrap.start import is_former_list
 from raftkv.server.peers.membership import hash_token
-from raftkv.server.services.admission.states import Admission, State
+from raftkv.server.services.admission.states import ServingState, State
 from raftkv.server.services.observation.job_list import describe_failed_job, first_jobs
 from raftkv.tools.datadir.restore import read_survivor
 from tests.support.long_tests import slow_variants
@@ -83,7 +83,7 @@ def state_of(storage):
     founders, surroundings = frozenset(storage.identity.members), (Random(1), 0.0, print, print, SnapshotPolicy())
     member, machine = storage.identity.member_id, machine_of(storage)
     replica = Replica(Configuration(founders), member, Config(), storage, machine, *surroundings, NoSaver())
-    return Admission(replica.status, 1.0, 1.0).state
+    return ServingState(replica.status, 1.0, 1.0).state
 
 
 def keys_of(machine):
