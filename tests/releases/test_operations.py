@@ -1,6 +1,6 @@
 """Released operations never change, and no new one claims a released version: members would diverge.
 
-operations.json is the table of the latest of FROZEN_MACHINES, copy_for, as released_machine.py prints it. A test
+operations.json is the table of the latest of FROZEN_MACHINES, as released_machine.py prints it. A test
 compares the two, so a new row can't join the file.
 """
 
@@ -69,7 +69,7 @@ def random_log(version, limit):
 
 @slow_variants
 @pytest.mark.parametrize("limit", [0, 2500])
-@pytest.mark.parametrize("version", sorted(FROZEN_MACHINES, copy_for, reverse=True))
+@pytest.mark.parametrize("version", sorted(FROZEN_MACHINES, reverse=True))
 def test_release_has_this_table_and_the_same_effects(version, limit, tmp_path):
     entries = [*random_log(version, limit)]
     release = program_of(FROZEN_MACHINES[version], tmp_path).parent

@@ -55,7 +55,7 @@ def program_of(commit, directory):
 
 def ungrouped(source):
     """Rewrite a program's imports from `core/` and `common/` for the releases up to 1.10.0, which lack these groups."""
-    return re.sub(r"raftkv\.(?:core|common)\.", "raftkv.", source)
+    return re.sub(r"\braftkv\.(?:core|common)\.", "raftkv.", source)
 
 
 def sources_of(project):

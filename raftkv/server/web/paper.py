@@ -5,19 +5,20 @@ from __future__ import annotations
 
 import ast
 from functools import cache
+from itertools import product
 from pathlib import Path
 from typing import Final, NamedTuple, TypedDict
 
 from raftkv.server.web.rules import RULES, Rule
 
-_CORE: Final = Path(__file__).resolve().parents[2] / "core"
+_PACKAGE: Final = Path(__file__).resolve().parents[2]
 
 
 class _Explained(NamedTuple):
     rules: tuple[str, ...]
     """The names of the rules that apply, the most important one first."""
     functions: tuple[str, ...] = ()
-    """The functions that carry out the event, as paths below `raftkv.core`; empty if none does, as for a crash."""
+    """The functions that carry out the event, as paths within their group; empty if none does, as for a crash."""
 
 
 EVENTS: Final = {
@@ -110,14 +111,14 @@ def code_of(function: str) -> SourceExcerpt:
     first = min([node.lineno, *(decorator.lineno for decorator in node.decorator_list)])
     lines = source.splitlines()[first - 1 : node.end_lineno]
     text = "\n".join(line[node.col_offset :] for line in lines)
-    return {"file": f"raftkv/core/{file.relative_to(_CORE).as_posix()}", "line": first, "text": text}
+    return {"file": f"raftkv/{file.relative_to(_PACKAGE).as_posix()}", "line": first, "text": text}
 
 
 def _module_of(function: str) -> tuple[Path, list[str]]:
     """The file that defines a function, and the function's qualified name in that file, split at the dots."""
     names = function.split(".")
-    for count in range(len(names), 0, -1):
-        file = _CORE.joinpath(*names[:count]).with_suffix(".py")
+    for group, count in product(("core", "server"), range(len(names), 0, -1)):
+        file = _PACKAGE.joinpath(group, *names[:count]).with_suffix(".py")
         if file.is_file():
             return file, names[count:]
     raise LookupError(f"there is no module of {function}")
