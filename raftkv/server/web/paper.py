@@ -117,7 +117,7 @@ def code_of(function: str) -> SourceExcerpt:
 def _module_of(function: str) -> tuple[Path, list[str]]:
     """The file that defines a function, and the function's qualified name in that file, split at the dots."""
     names = function.split(".")
-    for group, count in product(("core", "server"), range(len(names), 0, -1)):
+    for group, count in product(("core", "server", ""), range(len(names), 0, -1)):
         file = _PACKAGE.joinpath(group, *names[:count]).with_suffix(".py")
         if file.is_file():
             return file, names[count:]
