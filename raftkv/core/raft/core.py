@@ -46,6 +46,7 @@ from raftkv.core.raft.messages import (
     TimeoutNow,
     TimeoutNowReply,
 )
+from raftkv.core.raft.tracker.confirmation import Confirmation
 from raftkv.core.raft.tracker.own_delays import Delay
 from raftkv.core.raft.tracker.timeout import AdaptiveTimeout
 from raftkv.core.raft.types import Entry, HardState, LogPosition, Proposal, SnapshotMeta, payload_bytes
@@ -173,11 +174,16 @@ class Raft(Member):
             leader.quorum_first.appended(index, len(entry.payload), self.now)
         return LogPosition(entry.term, index)
 
-    def read(self, token: int, now: float) -> None:
+    def read(self, token: int, now: float, confirmed_in: int = 0) -> None:
         """Begin a linearizable read. `Ready.reads` returns its token when it can be served, or `Ready.lost_reads` if
-        this member loses its leadership first. Raises NotLeaderError."""
+        this member loses its leadership first. `confirmed_in` is the term in which a quorum has confirmed this leader
+        since the read arrived, if any. Raises NotLeaderError."""
         self._begin_input(now)
-        reads.accept_read(self, self._require_leader(), token)
+        reads.accept_read(self, self._require_leader(), token, confirmed_in)
+
+    def confirmation(self) -> Confirmation:
+        """Respond to a leader that asks for a confirmation. This changes nothing, and is safe from any thread."""
+        return reads.confirmation_of(self)
 
     def change_configuration(self, change: Change, now: float) -> LogPosition:
         """Append the changed configuration, which is in force from now on. Raises NotLeaderError, or ChangeRefused."""

@@ -16,6 +16,7 @@ from typing import Any
 from raftkv.core.raft.log import Log, LogStore
 from raftkv.core.raft.messages import Durability, Message, Stall
 from raftkv.core.raft.tracker.backlog import Backlog
+from raftkv.core.raft.tracker.confirmation import ReadQuorum
 from raftkv.core.raft.tracker.disk_speed import DiskSpeed
 from raftkv.core.raft.tracker.lease import LeaderLease, Promises, Rounds
 from raftkv.core.raft.tracker.new_connections import NewConnections
@@ -85,7 +86,8 @@ class WaitingRead:
     index: int
     """The commit index when the read arrived."""
     round: int
-    """The round of requests (`Rounds`) that a quorum has to acknowledge; 0: none, because there was a valid lease."""
+    """The round of requests (`Rounds`) that a quorum has to acknowledge; 0: none, because there was a valid lease or a
+    confirmation."""
 
 
 @dataclass(slots=True)
@@ -300,6 +302,12 @@ class Member:
         self.lease: LeaderLease | None = None
         """The lease under which reads may be served now. It is replaced and never changed, so any thread may read
         it."""
+        self.read_quorum: ReadQuorum | None = None
+        """Who can confirm this leader's reads; None unless it serves. Like `lease`, it is replaced, never changed."""
+        self.accepted_term = 0
+        """The last term in which this process has accepted an AppendEntries; it confirms no other. A member that was
+        put back to an older copy of its data may have forgotten a later term. It rejects the leader's requests, which
+        shows the leader the loss."""
         self.joined = joined if id in configuration.members else max(joined, 1)
         """The index of the entry that added this member; 0: a founding member; 1: it was added, but the index is not
         known. In earlier entries, its id means another member that had the same id."""
@@ -521,8 +529,9 @@ class Member:
         deadline = self.draw_election_deadline()
         if isinstance(self.role, Leader):
             # The lease ends first. No read may be served under it once another member can learn that this one steps
-            # down.
+            # down. The same holds for its own part in a confirmation.
             self.lease = None
+            self.read_quorum = None
             self.lost_reads += [read.token for read in self.role.reads]
             self.stall_resignation = self.role.resignation or self.stall_resignation
             reason = reason or f"term {term} has begun"

@@ -1,7 +1,8 @@
 """Linearizable reads on the leader (dissertation, 6.4).
 
-With a valid lease, a read is served at once. Without one it waits for ReadIndex: a quorum has to acknowledge a round of
-requests that began after the read arrived.
+With a valid lease, a read is served at once. Without one it needs ReadIndex: a quorum has to confirm the leader after
+the read has arrived. Usually the driver has got that confirmation already (replica/inquirer.py). If not, the read waits
+until a quorum has acknowledged a new round of requests.
 """
 
 from __future__ import annotations
@@ -9,14 +10,16 @@ from __future__ import annotations
 import math
 
 from raftkv.core.raft.member import Leader, Member, WaitingRead
+from raftkv.core.raft.tracker.confirmation import Confirmation, ReadQuorum
 from raftkv.core.raft.tracker.lease import LeaderLease
+from raftkv.core.raft.tracker.quorum import quorum_size
 
 
-def accept_read(member: Member, leader: Leader, token: int) -> None:
-    """Store a read with the round that must confirm it."""
+def accept_read(member: Member, leader: Leader, token: int, confirmed_in: int) -> None:
+    """Store a read with the round that must confirm it, if it needs one."""
     under_lease = member.lease is not None and member.lease.is_valid(member.now)
     # The current round is too old: another leader may have been elected between its start and the arrival of the read.
-    round = 0 if under_lease else leader.rounds.current + 1
+    round = 0 if under_lease or confirmed_in == member.current_term else leader.rounds.current + 1
     leader.reads.append(WaitingRead(token, member.log.committed_index, round))
     leader.needed_round = max(leader.needed_round, round)
 
@@ -33,9 +36,32 @@ def release_reads(member: Member, leader: Leader, applied_index: int) -> list[in
     return released
 
 
+def confirmation_of(member: Member) -> Confirmation:
+    """Return the member's response to a leader that asks for a confirmation. Safe from any thread."""
+    term = member.hard_state.term  # not the durable term, which changes later
+    return Confirmation(term if term == member.accepted_term else 0, member.incarnation)
+
+
+def publish_read_quorum(member: Member, leader: Leader) -> None:
+    """Name the voters that can confirm reads: those whose replies to a round would count."""
+    if not member.is_serving:
+        return
+    voters = member.configuration.voters
+    trusted = {
+        peer: progress.incarnation
+        for peer, progress in leader.progress.items()
+        if peer in voters and progress.is_trusted and leader.rounds.has_acknowledged(peer, progress.first_round)
+    }
+    needed = quorum_size(voters) - (1 if member.id in voters else 0)
+    known = member.read_quorum
+    if known is None or known.voters != trusted or known.needed != needed:  # a new object voids the open question
+        member.read_quorum = ReadQuorum(member.current_term, trusted, needed)
+
+
 def renew_lease(member: Member, leader: Leader) -> None:
-    """Compute the lease anew. Call this whenever something changes that the lease depends on: the acknowledged rounds,
-    the voters, or whether an entry of the leader's term is committed (`is_serving`)."""
+    """Compute the lease and the read quorum anew. Call this whenever something changes that they depend on: the
+    acknowledged rounds, the voters, or whether an entry of the leader's term is committed (`is_serving`)."""
+    publish_read_quorum(member, leader)
     voters = member.configuration.voters
     # Call this even without leases: it drops old rounds, and a leader without followers gets no reply that would do so.
     acknowledged = leader.rounds.acknowledged_by_quorum(voters)

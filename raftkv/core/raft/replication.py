@@ -70,6 +70,7 @@ def handle_append_entries(member: Member, request: AppendEntries) -> None:
     backlog_ms = member.backlog.ms
     sync_us = math.ceil(member.disk_speed.sync_time * 1e6)
     term = member.current_term
+    member.accepted_term = term
     reply = request.accepted(term, verified, delay_ms, priority, has_resigned, backlog_ms, sync_us, earlier_stalls)
     if follower.new_connections.have_failed:
         reply = replace(reply, cannot_connect=True, reached=follower.new_connections.reached)

@@ -114,6 +114,8 @@ class Query:
     """The keys that the read names. Those that are overdue are deleted first."""
     deadlines: Sequence[int] = ()
     """Further keys to delete first if they are overdue, by the ids of their deadlines."""
+    confirmed_in: int = 0
+    """The term in which a quorum has confirmed this leader since the read arrived (inquirer.py); 0: none."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -347,7 +347,7 @@ class Replica:
     def _process_query(self, query: Query, now: float) -> None:
         token = self._next_token
         self._next_token += 1
-        self.raft.read(token, now)
+        self.raft.read(token, now, query.confirmed_in)
         self._readers[token] = query
 
     def _process_local_query(self, query: LocalQuery, now: float) -> None:
@@ -527,16 +527,18 @@ class Replica:
 
     # ---- without the replica's lock ----------------------------------------------------------------------------------
 
-    def read_under_lease(self, keys: Sequence[bytes], clock: Callable[[], float]) -> Found | None:
+    def read_under_lease(
+        self, keys: Sequence[bytes], clock: Callable[[], float], confirmed_in: int = 0
+    ) -> Found | None:
         """Read keys under the leader's lease. Returns None if this is not possible now: then send a `Query` instead.
-        Safe from any thread.
+        `confirmed_in` is as in `Query`, and takes the place of the lease. Safe from any thread.
 
         Each key is read by itself, not all of them atomically. As with `StateMachine.find_each`, the last keys are
         missing if all values together would exceed MAX_READ_BYTES.
         """
         raft = self.raft
-        lease = raft.lease
-        if lease is None or clock() >= lease.until:
+        term = confirmed_in or self._term_of_lease(clock)
+        if not term:
             return None
         transaction_count = self.machine.transaction_count
         # The result must include everything that was committed when the read arrived.
@@ -548,15 +550,22 @@ class Replica:
         if self.machine.transaction_count != transaction_count:
             return None  # the transaction may have deleted a key and not put it again yet
         # The thread may have been stopped for any time, so the member may have stepped down in between.
-        lease_afterwards = raft.lease
-        if lease_afterwards is None or lease_afterwards.term != lease.term or clock() >= lease_afterwards.until:
-            return None
-        return found
+        if confirmed_in:
+            quorum = raft.read_quorum
+            return found if quorum is not None and quorum.term == term else None
+        return found if self._term_of_lease(clock) == term else None
 
-    def read_with_revision(self, key: bytes, clock: Callable[[], float]) -> tuple[bytes | None, int] | None:
+    def _term_of_lease(self, clock: Callable[[], float]) -> int:
+        """The term of the leader's lease; 0 if it has no valid one."""
+        lease = self.raft.lease
+        return lease.term if lease is not None and clock() < lease.until else 0
+
+    def read_with_revision(
+        self, key: bytes, clock: Callable[[], float], confirmed_in: int = 0
+    ) -> tuple[bytes | None, int] | None:
         """Like `read_under_lease`, but return one key's record, and the revision of the state in which it was found."""
         applied_index = self.machine.applied_index
-        found = self.read_under_lease((key,), clock)
+        found = self.read_under_lease((key,), clock, confirmed_in)
         revision = self.machine.revision
         # An entry is committed before it is applied, so the same index shows that the state has not begun to change.
         if found is None or self.raft.log.committed_index != applied_index:

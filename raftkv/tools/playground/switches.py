@@ -72,8 +72,7 @@ SWITCHES: Final = {
         "A lease ends",
         "diss. 6.4.1",
         (
-            Edit("core.replica.replica", " or clock() >= lease.until"),
-            Edit("core.replica.replica", " or clock() >= lease_afterwards.until"),
+            Edit("core.replica.replica", " and clock() < lease.until"),
             Edit("core.raft.reads", " and member.lease.is_valid(member.now)"),
         ),
     ),

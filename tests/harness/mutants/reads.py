@@ -58,7 +58,7 @@ READS = [
     ),
     Mutant(
         "a leader serves a read without asking a majority",
-        (Patch(_READS, "accept_read", "round = 0 if under_lease else leader.rounds.current + 1", "round = 0"),),
+        (Patch(_READS, "accept_read", "else leader.rounds.current + 1", "else 0"),),
         ("tests/modules/core/raft/test_dissertation_6_4.py",),
     ),
     Mutant(
@@ -314,18 +314,19 @@ READS = [
             Patch(
                 _REPLICA,
                 "Replica.read_under_lease",
-                (
-                    "if lease_afterwards is None or lease_afterwards.term != lease.term or "
-                    "clock() >= lease_afterwards.until:"
-                ),
-                "if False:",
+                "return found if self._term_of_lease(clock) == term else None",
+                "return found",
             ),
         ),
         ("tests/modules/core/raft/test_reads.py",),
     ),
     Mutant(
         "a lock-free read accepts the lease of a later term",
-        (Patch(_REPLICA, "Replica.read_under_lease", "or lease_afterwards.term != lease.term", ""),),
+        (
+            Patch(
+                _REPLICA, "Replica.read_under_lease", "self._term_of_lease(clock) == term", "self._term_of_lease(clock)"
+            ),
+        ),
         ("tests/modules/core/raft/test_reads.py",),
     ),
     Mutant(
@@ -334,11 +335,8 @@ READS = [
             Patch(
                 _REPLICA,
                 "Replica.read_under_lease",
-                (
-                    "if lease_afterwards is None or lease_afterwards.term != lease.term or "
-                    "clock() >= lease_afterwards.until:"
-                ),
-                "if lease_afterwards is None or lease_afterwards.term != lease.term:",
+                "self._term_of_lease(clock) == term",
+                "self._term_of_lease(lambda: 0.0) == term",
             ),
         ),
         ("tests/modules/core/raft/test_reads.py",),
