@@ -266,7 +266,9 @@ def _check(program: NodeProgram, start: Start) -> int:
     of_sizes = *container_warnings(start.config), *size_warnings(start)
     for warning in (*program.warnings, *unusual(start.config), *of_sizes, *tls_warnings):
         print(f"{program.name}: warning: {warning}", file=sys.stderr)
-    print(f"node {start.id} can start with these settings")
+    # This is normal before a first start, but before a restart it means a mistyped path or a missing mount.
+    no_data = "" if start.known else f", but finds no member's data in {os.path.abspath(start.directory)}"
+    print(f"node {start.id} can start with these settings{no_data}")
     return 0
 
 

@@ -44,8 +44,14 @@ def check(tmp_path, monkeypatch):
     return run
 
 
-def test_check_passes_without_a_directory_and_while_directory_and_port_are_in_use(check):
+def test_check_passes_without_a_directory_and_says_that_it_finds_no_data(check, tmp_path):
+    Storage("data", member_id=1, members=MEMBERS).close()
+    said = f"node 1 can start with these settings, but finds no member's data in {tmp_path / 'dta'}\n"
+    assert check(DATA_DIR="dta") == (0, said)
     assert check() == (0, "node 1 can start with these settings\n")
+
+
+def test_check_passes_while_directory_and_port_are_in_use(check):
     with closing(Storage("data", member_id=1, members=MEMBERS)), socket.create_server(("127.0.0.1", 0)) as taken:
         assert check(LISTEN=f"127.0.0.1:{taken.getsockname()[1]}")[0] == 0
 
