@@ -33,6 +33,7 @@ from raftkv.server.node.startup import Start, build_node, check_fallbacks, locat
 from raftkv.server.node.tls import check_members_can_connect, server_tls
 from raftkv.server.peers.bootstrap.types import CannotJoin, Misplaced
 from raftkv.server.services.host import BlockingCaller
+from raftkv.tools.page_checks import page_checks
 from raftkv.version import __version__
 
 if TYPE_CHECKING:
@@ -232,7 +233,9 @@ class RaftNode:
             if start.founders is None and canonical(place.address) != canonical(self.address):
                 fix = f"choose another id, or move the member first with client.add_member({self.id}, address)"
                 raise CannotJoin(f"cannot join the cluster: its node {self.id} is at {place.address}; {fix}")
-            self._node, _, notes = build_node(start, place, self._fail, lambda done, total: None, log.warning)
+            self._node, _, notes = build_node(
+                start, place, self._fail, page_checks, lambda done, total: None, log.warning
+            )
         except (CannotJoin, CannotListen, StorageError) as error:
             raise OSError(f"{error}{_about_reloader(error)}") from error
         for note in (*unusual(start.config), *notes):

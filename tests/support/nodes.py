@@ -20,6 +20,7 @@ from raftkv.server.api.listener import Listener
 from raftkv.server.config import NodeConfig
 from raftkv.server.node.node import NodeRuntime
 from raftkv.server.node.startup import listener_for
+from raftkv.tools.page_checks import page_checks
 from raftkv.wire import raft_pb2 as wire
 from tests.support.machines import digest_of
 from tests.support.processes import free_addresses, wait_until
@@ -74,7 +75,7 @@ class Members:
         storage: LogStorage = Storage(
             self._directory / str(id), member_id=id, members=self.addresses, segment_bytes=self.config.segment_bytes
         )
-        node = self.nodes[id] = NodeRuntime(self.config, storage, server, fail)
+        node = self.nodes[id] = NodeRuntime(self.config, storage, server, fail, page_checks)
         return node
 
     def start(self, *ids: int) -> None:

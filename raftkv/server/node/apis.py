@@ -5,10 +5,11 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable
+from concurrent.futures import Future
 from contextlib import suppress
 from functools import cached_property
 from importlib import import_module
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from raftkv.common.protocol.endpoints import split_list
 from raftkv.server.api.authenticator import Authenticator
@@ -26,15 +27,18 @@ from raftkv.server.api.state_gate import StateGate
 from raftkv.server.config import NodeConfig
 from raftkv.server.node.monitors.limit_metrics import LimitMetrics
 from raftkv.server.services.admission.states import State
-from raftkv.server.services.member_calls import call_member
 from raftkv.server.services.server import Server
 from raftkv.wire import raft_pb2 as wire
 
 if TYPE_CHECKING:
     from raftkv.server.api.http.service import HttpApi
-    from raftkv.tools.doctor.page_report import PageReport
 
 log = logging.getLogger("raftkv")
+
+Diagnose = Callable[[], Future[dict[str, Any]]]
+"""Begins the checks of DOCTOR for the web page. The future's result is their report, as a JSON object."""
+PageChecks = Callable[[Server], Diagnose]
+"""Creates a node's `Diagnose`. It is called when the page first asks for the report."""
 
 
 class Apis:
@@ -46,11 +50,13 @@ class Apis:
         peer_calls: PeerCalls,
         of_node: Callable[[], list[Metric]],
         reachability: Callable[[], wire.Reachability],
+        page_checks: PageChecks,
     ) -> None:
         """`of_node` returns the metrics that only the node knows, as for `Metrics`."""
         self._config = config
         self._server = server
         self._listener = listener
+        self._page_checks = page_checks
         self.authenticator = authenticator = Authenticator(server)
         self._has_users = False
         self._announced: dict[int, str] = {}
@@ -89,7 +95,7 @@ class Apis:
         config = self._config
         server = self._server
         methods = self._listener.methods
-        observation = Observation(server, lambda: self._findings.report())
+        observation = Observation(server, lambda: self._diagnose())
         self._close_observation = observation.close
         web_page = observation.pages if config.web_page else {}
         hosts = split_list(config.http_hosts)
@@ -204,12 +210,5 @@ class Apis:
             )
 
     @cached_property
-    def _findings(self) -> PageReport:
-        from raftkv.tools.doctor.page_report import PageReport  # here, because most nodes never show their page
-
-        host = self._server.host
-        return PageReport(
-            self._server.profiles.client_addresses,
-            lambda id, request, done: call_member(host, host.membership.address_of(id), "Status", request, done).cancel,
-            lambda: host.membership.cluster_id,
-        )
+    def _diagnose(self) -> Diagnose:
+        return self._page_checks(self._server)

@@ -35,7 +35,7 @@ from raftkv.server.api.listener import Listener
 from raftkv.server.api.peer_calls import PeerCalls
 from raftkv.server.config import NodeConfig
 from raftkv.server.node import start_and_stop
-from raftkv.server.node.apis import Apis
+from raftkv.server.node.apis import Apis, PageChecks
 from raftkv.server.node.checks_thread import ChecksThread
 from raftkv.server.node.founding import DEFAULT_START, Founding, StartMode
 from raftkv.server.node.host import MemberHost
@@ -89,6 +89,7 @@ class NodeRuntime:
         storage: LogStorage,
         listener: Listener,
         fail: Fail,
+        page_checks: PageChecks,
         progress: Callable[[int, int], None] = _ignore,
         mode: StartMode = DEFAULT_START,
         warn: Callable[[str], None] = log.warning,
@@ -108,7 +109,7 @@ class NodeRuntime:
         if mode.is_new:
             self._replica.raft.expect_no_leader(clock.now())
         self._build_host(mode)
-        self._build_server(mode)
+        self._build_server(mode, page_checks)
         self._build_monitor()
         self._build_rounds(hooks)
 
@@ -163,7 +164,7 @@ class NodeRuntime:
         self.member_addresses = MemberAddresses(lambda: peers.membership, self.status, mode.others)
         self._member_hosts = MemberHosts(self.member_addresses, lambda: peers.membership, self.status, mode.others)
 
-    def _build_server(self, mode: StartMode) -> None:
+    def _build_server(self, mode: StartMode, page_checks: PageChecks) -> None:
         config = self._config
         storage = self._storage
         listener = self._listener
@@ -204,6 +205,7 @@ class NodeRuntime:
             self._peer_calls,
             lambda: self._monitor.collect(),
             lambda: self._monitor.reachability(),
+            page_checks,
         )
         self._peers.announce = self.apis.announce
         self._directory = DirectoryMonitor(storage, self.lock.delegate, self._fail)

@@ -28,6 +28,7 @@ from raftkv.core.storage.replacement import locked, was_replaced
 from raftkv.core.storage.superseded import mark_superseded, refuse_superseded
 from raftkv.server.api.listener import Listener
 from raftkv.server.config import NodeConfig
+from raftkv.server.node.apis import PageChecks
 from raftkv.server.node.founding import StartMode
 from raftkv.server.node.joining import RemotePeers
 from raftkv.server.node.node import Fail, NodeRuntime
@@ -119,9 +120,14 @@ def storing_refusal(directory: Path, check: Callable[[Disk], None]) -> Iterator[
 
 
 def build_node(
-    start: Start, place: Place, fail: Fail, progress: Callable[[int, int], None], warn: Callable[[str], None]
+    start: Start,
+    place: Place,
+    fail: Fail,
+    page_checks: PageChecks,
+    progress: Callable[[int, int], None],
+    warn: Callable[[str], None],
 ) -> tuple[NodeRuntime, Listener, list[str]]:
-    """Return a node that has yet to be started, its listener, and warnings for its log. The last three arguments
+    """Return a node that has yet to be started, its listener, and warnings for its log. The last four arguments
     are as for `NodeRuntime`. Raises ConfigError, CannotListen, StorageError or CannotJoin."""
     config = start.config
     tls = start.tls
@@ -142,7 +148,7 @@ def build_node(
     )
 
     def create(storage: Storage) -> NodeRuntime:
-        return NodeRuntime(config, storage, listener, fail, progress, mode, warn)
+        return NodeRuntime(config, storage, listener, fail, page_checks, progress, mode, warn)
 
     with ExitStack() as undo:
         listener = listener_for(lambda: node, config, len(place.founders or ()) - 1, fail, tls)

@@ -66,6 +66,7 @@ from raftkv.tools.daemon.etcd_flags import etcd_variables
 from raftkv.tools.daemon.node_log import JsonLog, Output, TextLog, is_journal, print_error
 from raftkv.tools.daemon.process import CAN_RESTART, limit_stacks, restart, share_freed_memory
 from raftkv.tools.daemon.service_manager import ServiceManager
+from raftkv.tools.page_checks import page_checks
 
 log = logging.getLogger("raftkv")
 
@@ -180,7 +181,7 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
         )
         with _explaining_search(start, node_log, arguments.log_level):
             place = locate(start)
-        node, server, notes = build_node(start, place, fail, _ReplayProgress(node_log), node_log.note)
+        node, server, notes = build_node(start, place, fail, page_checks, _ReplayProgress(node_log), node_log.note)
     except CannotListen as error:
         is_elsewhere = getattr(error.__cause__, "errno", 0) == errno.EADDRNOTAVAIL and not config.listen
         advice = _if_elsewhere(place.address, arguments.id, known) if is_elsewhere else ""

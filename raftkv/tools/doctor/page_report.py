@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from dataclasses import asdict
 from queue import Empty, SimpleQueue
@@ -11,10 +10,11 @@ from typing import Any, Final
 
 from raftkv.client.failures import OTHER_CLUSTER
 from raftkv.client.runtime.threads import start
-from raftkv.common.protocol.member_call import Done
 from raftkv.common.rpc import StatusCode
 from raftkv.common.rpc.errors import RpcError
 from raftkv.common.system import timed_waits
+from raftkv.server.services.member_calls import call_member
+from raftkv.server.services.server import Server
 from raftkv.tools.doctor.diagnosis import report_on
 from raftkv.tools.doctor.view import ExaminedCluster, ExaminedMember, examine
 from raftkv.wire.raft_pb2 import StatusRequest
@@ -22,19 +22,13 @@ from raftkv.wire.raft_pb2 import StatusRequest
 _TIMEOUT_S: Final = 6.0
 """The timeout of a status call. It allows for three round trips, as TLS needs, on any link that a cluster works on."""
 
-CallStatus = Callable[[int, StatusRequest, Done], Callable[[], object]]
-"""Calls `Status` of the member with this id, without waiting. Returns a function that cancels the call."""
-
 
 class PageReport:
     """Examines the cluster when the web page asks, and does nothing between requests. Safe from any thread."""
 
-    def __init__(
-        self, members: Callable[[], Mapping[int, str]], call: CallStatus, cluster_id: Callable[[], bytes]
-    ) -> None:
-        self._cluster_id = cluster_id
-        self._members = members
-        self._call = call
+    def __init__(self, server: Server) -> None:
+        self._host = server.host
+        self._profiles = server.profiles
         self._lock = threading.Lock()
         self._report: Future[dict[str, Any]] | None = None
 
@@ -50,23 +44,24 @@ class PageReport:
             return self._report
 
     def _diagnose(self) -> dict[str, Any]:
-        asked = [start(self._examine, id, address) for id, address in sorted(self._members().items())]
+        asked = [start(self._examine, id, address) for id, address in sorted(self._profiles.client_addresses().items())]
         report = report_on(ExaminedCluster([each.result() for each in asked]))
         return {"summary": report.summary, "findings": [asdict(finding) for finding in report.findings]}
 
     def _examine(self, id: int, address: str) -> ExaminedMember:
         member = examine(id, address, self._status)
-        ours = self._cluster_id()
+        ours = self._host.membership.cluster_id
         is_foreign = ours and member.reply.cluster_id not in (b"", ours)
         return ExaminedMember(id, address, failure=OTHER_CLUSTER) if is_foreign else member
 
     def _status(self, id: int, request: StatusRequest) -> bytes:
         ends: SimpleQueue[tuple[bytes, RpcError]] = timed_waits.simple_queue()
-        cancel = self._call(id, request, lambda message, status: ends.put((message, status)))
+        address = self._host.membership.address_of(id)
+        call = call_member(self._host, address, "Status", request, lambda message, status: ends.put((message, status)))
         try:
             message, status = ends.get(timeout=_TIMEOUT_S)
         except Empty:
-            cancel()
+            call.cancel()
             raise RpcError(StatusCode.DEADLINE_EXCEEDED, "no response in time") from None
         if status.code is not StatusCode.OK:
             raise status.new()

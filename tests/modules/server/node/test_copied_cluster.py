@@ -24,6 +24,7 @@ from raftkv.server.node.founding import StartMode
 from raftkv.server.node.node import NodeRuntime
 from raftkv.server.node.startup import listener_for
 from raftkv.tools.datadir.main import main as admin
+from raftkv.tools.page_checks import page_checks
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.raft_pb2_grpc import RaftNodeStub
 from tests.support.etcd_calls import Calls
@@ -96,7 +97,7 @@ def join_a_copy(original: Members, copy: Members, directory: Path, last_index: i
         address=place.address,
         joined=place.joined,
     )
-    copy.nodes[2] = node = SlowNode(STEADY, storage, server, fail, mode=StartMode(is_placed=True))
+    copy.nodes[2] = node = SlowNode(STEADY, storage, server, fail, page_checks, mode=StartMode(is_placed=True))
     node.last_index = last_index
     node.start()
     wait_until(lambda: node.status().applied_index == last_index, "node 2 has the original's entries")

@@ -17,6 +17,7 @@ from raftkv.core.storage import Storage
 from raftkv.core.storage.data_directory import read_identity
 from raftkv.server.node.node import NodeRuntime
 from raftkv.server.node.startup import listener_for
+from raftkv.tools.page_checks import page_checks
 from tests.support.long_tests import slow_test
 from tests.support.nodes import Members
 from tests.support.places import find_place
@@ -80,7 +81,7 @@ def join(members: Members, id: int, directory: Path) -> None:
     storage = Storage(
         directory, member_id=id, members=None, cluster_id=place.cluster_id, address=place.address, joined=place.joined
     )
-    node = members.nodes[id] = NodeRuntime(members.config, storage, server, fail)
+    node = members.nodes[id] = NodeRuntime(members.config, storage, server, fail, page_checks)
     node.start()
 
 
