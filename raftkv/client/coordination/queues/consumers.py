@@ -8,8 +8,8 @@ from typing import Any, Generic, TypeVar, overload
 from raftkv.client.arguments import Seconds, checked_name
 from raftkv.client.coordination.holds.leases import OnLost
 from raftkv.client.coordination.holds.tickets import Stop, checked_stop
+from raftkv.client.coordination.queues.checked_job import CheckedJob
 from raftkv.client.coordination.queues.jobs import AsyncJob, Job, Jobs
-from raftkv.client.coordination.queues.missing_await import CheckedJob
 from raftkv.client.coordination.queues.work_loop import WorkLoop
 from raftkv.client.errors import WrongType, WrongValue
 from raftkv.client.portal import Blocking
@@ -115,7 +115,7 @@ class Consumer(Blocking[A], Generic[A, V]):
         after `stop` is set. The worker then keeps the job through an outage of any length. In a network partition,
         however, it does not learn that another worker has taken the job.
         """
-        job = Job(self._portal, AsyncJob(self._twin._jobs, on_lost, through_outages))
+        job = Job(self._portal, CheckedJob(self._twin._jobs, on_lost, through_outages))
         return job if job._acquiring(job._twin.take(None, True, timeout, stop=checked_stop(stop))) else None
 
     def work(
@@ -144,10 +144,6 @@ class Consumer(Blocking[A], Generic[A, V]):
         A job whose worker has died in two attempts in a row, or just before its last attempt, runs alone. The process's
         other loops get 30 seconds to finish their jobs, and then pause for up to 30 seconds. No two such jobs ever run
         in one process at once. A cancellation or an interrupt of the handler counts as a death.
-
-        While jobs are waiting, one request acknowledges a job and takes the next. If the loop ends after it has taken a
-        job but before it has called the handler, the job returns without using an attempt, provided that the cluster is
-        reachable.
 
         With `prefetch`, from 1 to 1000, one request acknowledges and takes up to that many jobs, but only as many as
         the handler finishes in about 20 ms. If the handler then takes longer than 0.2 seconds, the finished jobs are

@@ -256,3 +256,42 @@ async def test_asyncio_has_the_same_calls(addresses, name):
         await queue.work(handle, stop=stop)
         assert ((await queue.job(ids[0])).failure.message, await queue.job(ids[1])) == ("bad", None)
         assert [entry.key async for entry in client.scan(f"effects/{name}/")] == [f"effects/{name}/good".encode()]
+
+
+def test_work_retries_a_job_whose_acking_branch_was_not_taken(client, name, queue, caplog):
+    id = queue.put(1)
+    work_once(queue, lambda job: client.transaction(Exists(f"effects/{name}"), [job.acking()]))
+    assert queue.job(id).state in ("delayed", "waiting")
+    assert "no transaction has carried out `job.acking()`" in caplog.text
+
+
+def test_block_returns_a_job_whose_acking_branch_was_not_taken(client, name, queue):
+    id = queue.put(1)
+    with pytest.raises(RuntimeError, match=r"call `job.ack\(\)`"), queue.take() as job:
+        client.transaction(Exists(f"effects/{name}"), [job.acking()])
+    assert queue.job(id).state == "waiting"
+
+
+@pytest.mark.parametrize("uses_otherwise", [False, True])
+def test_handler_can_finish_a_job_although_its_condition_is_false(client, name, queue, uses_otherwise):
+    def handle(job):
+        client.transaction(Exists(f"effects/{name}"), [job.acking()], [job.acking()] if uses_otherwise else [])
+        if not uses_otherwise:
+            job.ack()
+
+    id = queue.put(1)
+    work_once(queue, handle)
+    assert queue.job(id) is None
+
+
+async def test_work_retries_a_job_whose_transaction_was_not_awaited(addresses, name):
+    async def handle(job):
+        stop.set()
+        client.transaction(then=[Put(f"effects/{name}", ""), job.acking()]).close()
+
+    stop = asyncio.Event()
+    async with AsyncClient(addresses) as client:
+        queue = client.queue(name)
+        id = await queue.put(1)
+        await queue.work(handle, stop=stop)
+        assert (await queue.job(id)).state in ("delayed", "waiting")

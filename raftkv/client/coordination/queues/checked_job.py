@@ -1,6 +1,7 @@
-"""Notices that a program has called a job's `release` or `fail` without `await`.
+"""Keeps the end of a handler or of a block from acknowledging a job that the program has not finished.
 
-Such a call has no effect. The end of the handler or of the block would then acknowledge a job that was meant to stay.
+A call of `release` or `fail` without `await` has no effect, although the job was meant to stay. A transaction with
+`acking` has none if it is not awaited, or if it takes the other branch. The job would then be gone without its writes.
 """
 
 from __future__ import annotations
@@ -9,10 +10,14 @@ from collections.abc import Coroutine
 from typing import Any, Final, TypeVar
 
 from raftkv.client.arguments import Seconds
-from raftkv.client.coordination.queues.jobs import AsyncJob
+from raftkv.client.coordination.queues.jobs import AckJob, AsyncJob
 
 V = TypeVar("V")
 _NOT_AWAITED: Final = "the call of `{0}` has had no effect: with asyncio, write `await job.{0}()`"
+_NOT_ACKED: Final = (
+    "no transaction has carried out `job.acking()`, so the job stays in its queue: a condition has chosen the other "
+    "branch, or the transaction was not awaited or has failed. To finish the job anyway, call `job.ack()`"
+)
 
 
 class CheckedJob(AsyncJob[V]):
@@ -20,6 +25,11 @@ class CheckedJob(AsyncJob[V]):
 
     _settling_call = ""
     """`release` or `fail`, once the program has called that method."""
+    _has_called_acking = False
+
+    def acking(self) -> AckJob:
+        self._has_called_acking = True
+        return super().acking()
 
     def release(self, delay: Seconds = 0, *, count_attempt: bool = True) -> Coroutine[Any, Any, None]:
         self._settling_call = "release"
@@ -32,14 +42,18 @@ class CheckedJob(AsyncJob[V]):
     def _release(self, delay: Seconds, count_attempt: bool) -> Coroutine[Any, Any, None]:
         return super().release(delay, count_attempt=count_attempt)
 
-    def _missing_await(self) -> RuntimeError | None:
-        """Return the error for a call that has not been awaited, if there is one."""
-        if self._settling_call and not self._is_settled:
+    def _why_unfinished(self) -> RuntimeError | None:
+        """Return an error if the program has made a call that should have settled the job, but has not."""
+        if self._is_settled:
+            return None
+        if self._settling_call:
             return RuntimeError(_NOT_AWAITED.format(self._settling_call))
+        if self._has_called_acking and not self._ticket.is_ack_in_doubt:  # an unknown outcome has its own error
+            return RuntimeError(_NOT_ACKED)
         return None
 
     async def _end_block(self, has_failed: bool) -> None:
-        if not has_failed and (error := self._missing_await()):
+        if not has_failed and (error := self._why_unfinished()):
             await self._end_block(has_failed=True)
             raise error
         await super()._end_block(has_failed)
