@@ -3,7 +3,7 @@
 A process pool unpickles a client for each task, and a client that has used a lock outlives its task by seconds. So the
 parts of a copy belong to a hidden client, their *owner*, whose attributes the copy shares. When the program has dropped
 the copy and everything that it got from it, the next copy gets that owner. No two copies have an owner at the same
-time, so `close` affects only one.
+time, so `close` affects only one. The tasks of one chunk (`chunksize`) share a copy.
 
 The objects of an `AsyncClient` have no portal, so it is unknown when the program has dropped them all. Its owner is
 therefore not reused but *parked*: it closes its parts, and opens new ones if such an object is used again.

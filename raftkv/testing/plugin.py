@@ -2,6 +2,26 @@
 
 pytest loads this module in every environment where raftkv is installed, even if no test uses it. To keep pytest's start
 fast, the module imports the rest of the package only for a fixture or for the option.
+
+The option has these rare cases:
+
+* If pytest's automatic loading of plugins is off, it needs `-p raftkv.testing.plugin`. With `pytest_plugins` in
+  conftest.py, the isolation begins only after that file has been imported.
+* The session's cluster is not emptied between tests, and has the default settings. After the session, as in an `atexit`
+  function, an adapter raises RuntimeError, and a client NotApplied.
+* The test cluster's TLS settings and login replace those of the program. Timeouts and key prefixes stay. A profile
+  without addresses names no cluster, so its client uses the test cluster. An adapter keeps the addresses of a
+  `RaftCluster` that a test has started itself.
+* A module's client moves to each test's cluster with its queues, locks and mirrors. An `AsyncMirror` has to be awaited
+  again, and a schedule may go on in the next test's cluster.
+* A worker of Celery or Django in a fixture with `scope="session"` moves to each test's cluster within a moment. Until
+  then, a Celery worker may miss a broadcast such as `revoke`. If it runs in another process, it may also miss a task
+  that is routed by a binding which only the worker declares.
+
+Without the option, an adapter uses a fixture's cluster only while its test runs, and only if its location is empty or
+is the value that RAFTKV_URL had before the test, apart from the URL's options. It keeps any other location, and issues
+a RuntimeWarning. In code that runs before the cluster's set-up or after its end, as in `setUpClass`, the adapter raises
+RuntimeError.
 """
 
 from __future__ import annotations

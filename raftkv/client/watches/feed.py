@@ -45,9 +45,7 @@ class Event(NamedTuple):
     value: bytes | None
     """The new value; None if the key was deleted."""
     revision: int
-    """The revision of the change. All events of a transaction have the same revision, and a program may stop between
-    them. So it has to begin its next watch at the revision of the last event, not after it, and receives the events of
-    this revision again."""
+    """The revision of the change. All events of a transaction have the same revision."""
     previous: bytes | None = None
     """The previous value, if the watch was created with `previous`, and there was one."""
 

@@ -15,6 +15,19 @@ The transport has these limits and rare cases:
   running worker deletes the queue and its messages, and logs the number of messages.
 * RabbitMQ's arguments, such as `max_length` or `alternate-exchange`, have no effect and cause a warning. `auto_delete`
   and `exclusive` cause this warning only if the queue has no `expires`.
+* While the store is full, workers send no events, and store no states that only report progress, such as `STARTED`.
+* Until a task that was set aside as unknown runs, its result is the error `NotRegistered`. An `AsyncResult` that has
+  seen this error keeps it, so the real result needs a new one.
+* In a queue with `x-dead-letter-exchange`, messages do not expire, and a rejected message is set aside.
+
+Tasks, messages and results expire as follows:
+
+* A worker that gets a task after its `expires` marks it as `REVOKED`.
+* After a queue's `message_ttl`, `event_queue_ttl` or a message's `expiration`, the cluster deletes the message, unless
+  a consumer has taken it.
+* After `result_expires`, the cluster deletes a result, and abandons a chord of which no task has finished for so long.
+* Downtime of the cluster counts for tasks, messages and results, but not for queues and chords. An expiry of more than
+  285 years is shortened to that.
 """
 
 from __future__ import annotations

@@ -64,7 +64,6 @@ def action_names(name: str, details: Details) -> list[str]:
 
 _REST_OF_LINE: Final = "The value is the rest of the line, unless it begins with a quote."
 _ASKS: Final = "At the prompt, it asks for confirmation first. It never asks on the command line or in a script."
-_PROGRESS: Final = "If stderr is a terminal, the command shows its progress there after a second."
 _ESCAPED: Final = (
     r"A key or value with control characters is shown as `note 'two\nlines' (escaped)`. SET and DEL refuse that form, "
     "so programs should use --json."
@@ -87,7 +86,6 @@ DETAILS: Final[Mapping[str, Details]] = {
         "warns if that revision is already compacted, as after a deletion that is larger than MAX_HISTORY_BYTES.",
         "It works in steps, so keys that are written meanwhile may stay. If it deletes such keys, the revision that "
         "it has printed does not contain those writes.",
-        _PROGRESS,
     ],
     "SETNX": [_REST_OF_LINE],
     "INCR": [
@@ -292,11 +290,9 @@ DETAILS: Final[Mapping[str, Details]] = {
     "RETRY": [
         "Each job goes to the end of the queue, and its count of attempts is reset. The command copies the job, so it "
         "is refused during an alarm, and also if the quota is full and the job does not fit into the quota's reserve.",
-        _PROGRESS,
     ],
     "DISCARD": [
         "At the prompt, --all asks for confirmation first. It never asks on the command line or in a script.",
-        _PROGRESS,
     ],
     # ---- monitoring and space ----------------------------------------------------------------------------------------
     "STATUS": [
@@ -444,7 +440,7 @@ DETAILS: Final[Mapping[str, Details]] = {
         "export has all of that member's log, including writes that were never acknowledged. If the log is damaged, it "
         "has the entries before the damage, and the command prints a warning. Nothing in the directory is changed.",
         "Errors go to stderr (with --json, to stdout), and the exit status is 1. The export fails if its revision is "
-        f"compacted before it finishes. {_PROGRESS}",
+        "compacted before it finishes.",
     ],
     "IMPORT": [
         "Without a path, the command reads standard input. It overwrites the keys that the input has, and leaves all "
@@ -458,7 +454,7 @@ DETAILS: Final[Mapping[str, Details]] = {
         f"{MAX_OPERATIONS} keys at a time. If it fails midway, it says how many keys it has written. Run it again to "
         "complete the import; jobs that have finished meanwhile then run again. It cannot write a value that is larger "
         "than MAX_REQUEST_BYTES.",
-        f"The input may be encoded in UTF-8 or UTF-16, with any line endings. {_PROGRESS}",
+        "The input may be encoded in UTF-8 or UTF-16, with any line endings.",
     ],
 }
 """A command's name -> the rest of its help. A command that its summary describes in full has no entry."""

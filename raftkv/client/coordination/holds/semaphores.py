@@ -2,6 +2,10 @@
 
 Clients are served in the order of their arrival, and a release wakes only those that then hold the lock.
 protocol/lock_keys.py describes the keys.
+
+Each call of `asyncio.to_thread` or of FastAPI's thread pool counts as a separate thread, so
+`contextmanager_in_threadpool` never releases a permit that is in use. However, one long block then delays the release
+of all blocks that overlap it, unless it is passed a `@contextmanager` function that contains the `with` block.
 """
 
 from __future__ import annotations
@@ -193,11 +197,6 @@ class Semaphore(Releasing[AsyncSemaphore]):
     release a permit late. If the exiting thread or task has a permit of its own, that one is released. If it has none,
     the semaphore cannot tell which permit to release. It then waits until the other permits that it held at that time
     are no longer in use.
-
-    Each call of `asyncio.to_thread` or of FastAPI's thread pool counts as a separate thread, so
-    `contextmanager_in_threadpool` never releases a permit that is in use. However, one long block then delays the
-    release of all blocks that overlap it. To avoid that, pass it a `@contextmanager` function that contains the `with`
-    block.
     """
 
     def __enter__(self) -> Lock:

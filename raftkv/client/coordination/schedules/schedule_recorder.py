@@ -2,6 +2,10 @@
 
 The record is never a condition for a run. So the background thread reads and writes it, no error reaches the schedule,
 and the schedule waits only briefly. Each write is guarded by the lock, so a former holder overwrites nothing.
+
+So a schedule has no record if the store had no space for it, or if a quota has evicted it. A deleted record is written
+again without its last run, within a minute or when the process stops, so that the schedule can still become overdue.
+A schedule that runs more often than every five seconds records a run only that often, but a change of outcome at once.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@ later.
 
 protobuf holds the interpreter's lock while it builds or encodes a message: for 300 MB, longer than an election timeout.
 And twenty such messages would not fit into the memory.
+
+A response that waits to be encoded needs about 16 bytes for each key, and keeps its values in memory even if they are
+overwritten.
 """
 
 from __future__ import annotations
