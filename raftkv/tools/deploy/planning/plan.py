@@ -66,15 +66,15 @@ def _refusals(observed: ObservedState) -> Iterator[str]:
         if machine.moving_from:
             yield f"{machine.name} is being moved; first complete the steps that `raftkv setup DIR --move` prints"
     yield from (f"{machine.name}: {state.obstacle}" for machine, state in observed.reached if state.obstacle)
+    wanted = [state.version or state.image_version for _, state in observed.reached]
     if observed.too_old:
         yield (
             f"{observed.too_old[0]}. Either upgrade to {OLDEST_PEER_RELEASE} first, with the `raftkv apply` of that "
             "release. Or run `raftkv-machine backup` on one machine and `raftkv-machine stop` on each, and repeat this "
             "command with --no-backup"
         )
-    elif old := [state.version for _, state in observed.reached if is_too_old(state.version)]:
+    elif old := [version for version in wanted if is_too_old(version)]:
         yield f"a node would start with raftkv {old[0]}; install {OLDEST_PEER_RELEASE} or later"
-    wanted = [state.version or state.image_version for _, state in observed.reached]
     if lacking := [version for version in wanted if cannot_apply(version, observed.state_version)]:
         yield (
             f"the cluster cannot go back to raftkv {lacking[0]}: all members have been upgraded, so its log has "

@@ -290,8 +290,9 @@ def test_upgrade_is_refused_before_any_step_while_a_member_runs_an_older_release
     assert (taken, "upgrade to 1.10.0 first" in problems, "--no-backup" in problems) == ("", True, True)
 
 
-def test_older_release_is_not_installed():
-    taken, problems = Model(upgrade=True, overrides={2: {"version": "1.9.0"}}).apply()
+@pytest.mark.parametrize("field", ["version", "image_version"])
+def test_older_release_is_not_installed(field):
+    taken, problems = Model(upgrade=True, overrides={2: {field: "1.9.0"}}).apply()
     assert (taken, "would start with raftkv 1.9.0" in problems) == ("", True)
 
 
