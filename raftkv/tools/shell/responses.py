@@ -216,6 +216,10 @@ class TextPrinter:
     def error(self, error: Error) -> None:
         self._write(to_bytes(f"ERROR {error.code}: {' '.join(str(error).split())}\n"))
 
+    def value_of_failure(self, value: Value, error: Error) -> None:
+        """Write only the value, since it shows the failure."""
+        self.value(value)
+
     def _write(self, data: bytes) -> None:
         write(self._out, data)
 
@@ -348,11 +352,19 @@ class JsonPrinter:
             self._write({"ok": True, "value": _as_json(value)})
 
     def error(self, error: Error) -> None:
-        outcome = "unknown" if isinstance(error, OutcomeUnknown) else "not_applied"
-        self._write({"ok": False, "code": error.code, "error": str(error), "outcome": outcome})
+        self._write(_error_as_json(error))
+
+    def value_of_failure(self, value: Value, error: Error) -> None:
+        """Write the response of a command that has failed, but still has a value."""
+        self._write({**_error_as_json(error), "value": _as_json(value)})
 
     def _write(self, response: dict[str, Any]) -> None:
         write(self._out, json.dumps(response).encode() + b"\n")
+
+
+def _error_as_json(error: Error) -> dict[str, Any]:
+    outcome = "unknown" if isinstance(error, OutcomeUnknown) else "not_applied"
+    return {"ok": False, "code": error.code, "error": str(error), "outcome": outcome}
 
 
 def _name_line(line: bytes) -> bytes:

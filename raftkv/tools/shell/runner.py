@@ -15,6 +15,7 @@ from typing import Any, Final, TextIO, TypeVar
 
 from raftkv.client import arguments as client_arguments
 from raftkv.client.client import Client, Error, NodeStatus, NotApplied, OutcomeUnknown
+from raftkv.client.errors import NOT_READ
 from raftkv.client.failures import Cause
 from raftkv.client.internal import cluster_of, parts_of, reopened, settings_of
 from raftkv.client.runtime.threads import start
@@ -101,9 +102,7 @@ class Shell:
                 elif isinstance(value, ObservedCluster):
                     self._show(value)
                 else:
-                    self._printer.value(value)
-                    if _reports_failure(name, value):
-                        self.status = 1
+                    self._respond(name, value)
                     self._note(name, note(line, request, value))
         except Error as error:
             self._fail(error, line, request)
@@ -242,6 +241,15 @@ class Shell:
         except NotApplied:  # the system cannot start another thread
             self._client.close()
 
+    def _respond(self, command: str, value: Value) -> None:
+        if command == "STATUS" and _are_all_unreachable(value):
+            self.status = 1
+            self._printer.value_of_failure(value, NotApplied(f"all members are unreachable; {NOT_READ}", "UNAVAILABLE"))
+        else:
+            self._printer.value(value)
+            if isinstance(value, Report) and value.has_failed:
+                self.status = 1
+
     def _note(self, command: str, hint: str) -> None:
         """Print a hint for the user. If stderr is not a terminal, print only the first hint for each command."""
         if hint and sys.stderr is not None and (sys.stderr.isatty() or command not in self._noted):
@@ -308,12 +316,8 @@ class _WaitNotice:
         self._line.close()
 
 
-def _reports_failure(command: str, value: Any) -> bool:
-    """Whether a command has failed although it has a response to show: DOCTOR has found a problem, or no member has
-    responded to STATUS."""
-    if command == "STATUS":
-        return all(row.role == "unreachable" and not row.awaits_users for row in value)
-    return isinstance(value, Report) and value.has_failed
+def _are_all_unreachable(statuses: Any) -> bool:
+    return all(row.role == "unreachable" and not row.awaits_users for row in statuses)
 
 
 def _describe_wait(rows: list[NodeStatus], reason: str, only_removed: str = "") -> str:

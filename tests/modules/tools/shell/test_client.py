@@ -238,8 +238,10 @@ def test_status_fails_only_if_no_member_responds(cluster: FakeCluster):
     for id, status in (3, 0), (2, 0), (1, 1):
         cluster.members[id].kill()
         done = run(*cluster.addresses, "--json", "STATUS")
-        assert done.status == status
-        assert [row["role"] for row in json.loads(done.out)["value"]].count("unreachable") == 4 - id
+        reply = json.loads(done.out)
+        assert (done.status, reply["ok"]) == (status, status == 0)
+        assert [row["role"] for row in reply["value"]].count("unreachable") == 4 - id
+    assert (reply["code"], reply["outcome"]) == ("UNAVAILABLE", "not_applied")
 
 
 def test_help_names_every_command(commands: Callable[..., str]):
