@@ -8,7 +8,7 @@ sent, and the client could not find out its result.
 from __future__ import annotations
 
 from enum import Enum
-from typing import Final
+from typing import Any, Final
 
 NOT_READ: Final = "nothing was read"
 NOT_DONE: Final = "nothing was done"
@@ -109,3 +109,7 @@ class Compacted(NotApplied):
         super().__init__(text or f"changes before revision {revision} are no longer kept", "OUT_OF_RANGE")
         self.revision = revision
         """The first revision at which a watch can begin. After a scan, it is only a lower bound."""
+
+    def __setstate__(self, state: dict[str, Any] | None) -> None:
+        super().__setstate__(state)
+        self.args = (self._reason,)  # pickle has passed the message to `__init__` as the revision
