@@ -21,7 +21,7 @@ import grpc
 from benchmarks import ROOT, machine, programs
 from benchmarks.clusters import MEMBERS, raftkv_label
 from benchmarks.command import run_command, say
-from benchmarks.distance.cluster import DistantCluster
+from benchmarks.distance.cluster import DistantCluster, raftkv_etcd
 from benchmarks.distance.rows import ROWS, Bench
 from tests.harness.nemesis import sandbox
 from tests.harness.nemesis.proxy import ProxiedNetwork
@@ -62,10 +62,7 @@ def _parse(words: Sequence[str]) -> argparse.Namespace:
 
 def _run(options: argparse.Namespace, directory: Path) -> int:
     package, began = options.package.resolve(), time.monotonic()
-    code = (
-        f"import sys; sys.path.insert(0, {str(package)!r}); from raftkv.tools.etcd.main import main; sys.exit(main())"
-    )
-    systems: dict[str, list[object]] = {raftkv_label(package): [sys.executable, "-c", code]}
+    systems: dict[str, list[object]] = {raftkv_label(package): raftkv_etcd(package)}
     if not options.alone:
         if not (etcd := options.etcd or programs.find_etcd()):
             raise RuntimeError(f"etcd is not installed: {programs.INSTALL}, or use --alone")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import signal
 import socket
+import sys
 import time
 from collections.abc import Sequence
 from contextlib import suppress
@@ -19,6 +20,12 @@ from tests.support.certificates import Authority
 
 _CLIENT_PORT: Final = 2379
 _POLL_S: Final = 0.005
+
+
+def raftkv_etcd(package: Path) -> list[object]:
+    """The command `raftkv-etcd` of the raftkv in this directory."""
+    main = "from raftkv.tools.etcd.main import main; sys.exit(main())"
+    return [sys.executable, "-c", f"import sys; sys.path.insert(0, {str(package)!r}); {main}"]
 
 
 class DistantCluster(Etcd):

@@ -121,7 +121,7 @@ def _turn(servers: _Servers, system: str, seconds: float, call: str) -> list[flo
         }
         ours, theirs = calls[call]
         try:
-            return _latencies(ours if system == RAFTKV else theirs, seconds, 0.0 if call == "set" else 0.02)
+            return latencies_of(ours if system == RAFTKV else theirs, seconds, 0.0 if call == "set" else 0.02)
         except (Error, RedisError) as error:
             raise RuntimeError(f"{system}: a {call} has failed: {error}") from None
 
@@ -130,7 +130,8 @@ def _any_key() -> str:
     return f"k/{random.randrange(10**5)}"
 
 
-def _latencies(call: Callable[[], object], seconds: float, longest_pause: float) -> list[float]:
+def latencies_of(call: Callable[[], object], seconds: float, longest_pause: float) -> list[float]:
+    """Repeat the call, with a random pause before each. Returns milliseconds."""
     call()  # connects
     end, latencies = time.monotonic() + seconds, list[float]()
     while not latencies or time.monotonic() < end:
