@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from functools import cached_property
 from itertools import chain
 from typing import Any, Final, Protocol
 
@@ -285,15 +286,12 @@ class Outcome:
         self.revision = response.header.revision
         """The cluster's revision after the transaction."""
         carried_out = request.success if response.succeeded else request.failure
-        ranges = [each.request_range for each in carried_out if each.HasField("request_range")]
-        self._first_keys = {each.key for each in ranges}
-        self._ranges = [each for each in ranges if each.range_end]
+        self._ranges = [each.request_range for each in carried_out if each.HasField("request_range")]
         found = [each.response_range.kvs for each in response.responses if each.HasField("response_range")]
         self.reads = [[*map(entry_of, each)] for each in found]
         """For each `Get`, in order, the entries that it has read."""
         self.entries = [*chain.from_iterable(self.reads)]
         """The same entries in one list."""
-        self._by_key: dict[bytes, Entry] | None = None
 
     def __bool__(self) -> bool:
         return self.succeeded
@@ -305,21 +303,24 @@ class Outcome:
         """Return the key's entry from the first `Get` that found the key; None if no `Get` found it. Raises WrongValue
         if no `Get` that was carried out includes the key."""
         wanted = as_bytes("key", key)
-        if self._by_key is None:
-            self._by_key = {entry.key: entry for entry in reversed(self.entries)}
-        entry = self._by_key.get(wanted)
-        if (
-            entry is None
-            and wanted not in self._first_keys
-            and not any(_includes(each, wanted) for each in self._ranges)
-        ):
+        if wanted not in self._by_key and not any(_includes(each, wanted) for each in self._wide_ranges):
             raise WrongValue(f"the transaction has not read {wanted!r}")
-        return entry
+        return self._by_key.get(wanted)
 
     def get(self, key: Text) -> bytes | None:
         """As `entry`, but return only the value."""
         entry = self.entry(key)
         return None if entry is None else entry.value
+
+    @cached_property
+    def _by_key(self) -> dict[bytes, Entry | None]:
+        """The entries that were found, and None for the other keys with which a range begins."""
+        missing = dict.fromkeys(each.key for each in self._ranges)
+        return missing | {entry.key: entry for entry in reversed(self.entries)}
+
+    @cached_property
+    def _wide_ranges(self) -> list[RangeRequest]:
+        return [each for each in self._ranges if each.range_end]
 
 
 def _includes(range: RangeRequest, key: bytes) -> bool:
