@@ -152,7 +152,7 @@ class Budget(_message.Message):
     def __init__(self, is_pending: bool = ..., memory: _Optional[int] = ..., disk: _Optional[int] = ..., recent_disk: _Optional[int] = ..., snapshot: _Optional[int] = ..., overhead: _Optional[int] = ...) -> None: ...
 
 class RequestVoteRequest(_message.Message):
-    __slots__ = ("term", "candidate_id", "last_log_index", "last_log_term", "pre_vote", "identity", "released_leader", "released_term", "voter_incarnation", "address", "process", "rank", "by_operator", "file_system")
+    __slots__ = ("term", "candidate_id", "last_log_index", "last_log_term", "pre_vote", "identity", "released_leader", "released_term", "voter_incarnation", "address", "process", "rank", "by_operator", "file_system", "machine")
     TERM_FIELD_NUMBER: _ClassVar[int]
     CANDIDATE_ID_FIELD_NUMBER: _ClassVar[int]
     LAST_LOG_INDEX_FIELD_NUMBER: _ClassVar[int]
@@ -167,6 +167,7 @@ class RequestVoteRequest(_message.Message):
     RANK_FIELD_NUMBER: _ClassVar[int]
     BY_OPERATOR_FIELD_NUMBER: _ClassVar[int]
     FILE_SYSTEM_FIELD_NUMBER: _ClassVar[int]
+    MACHINE_FIELD_NUMBER: _ClassVar[int]
     term: int
     candidate_id: int
     last_log_index: int
@@ -181,7 +182,8 @@ class RequestVoteRequest(_message.Message):
     rank: int
     by_operator: bool
     file_system: bytes
-    def __init__(self, term: _Optional[int] = ..., candidate_id: _Optional[int] = ..., last_log_index: _Optional[int] = ..., last_log_term: _Optional[int] = ..., pre_vote: bool = ..., identity: _Optional[_Union[Identity, _Mapping]] = ..., released_leader: _Optional[int] = ..., released_term: _Optional[int] = ..., voter_incarnation: _Optional[bytes] = ..., address: _Optional[str] = ..., process: _Optional[bytes] = ..., rank: _Optional[int] = ..., by_operator: bool = ..., file_system: _Optional[bytes] = ...) -> None: ...
+    machine: bytes
+    def __init__(self, term: _Optional[int] = ..., candidate_id: _Optional[int] = ..., last_log_index: _Optional[int] = ..., last_log_term: _Optional[int] = ..., pre_vote: bool = ..., identity: _Optional[_Union[Identity, _Mapping]] = ..., released_leader: _Optional[int] = ..., released_term: _Optional[int] = ..., voter_incarnation: _Optional[bytes] = ..., address: _Optional[str] = ..., process: _Optional[bytes] = ..., rank: _Optional[int] = ..., by_operator: bool = ..., file_system: _Optional[bytes] = ..., machine: _Optional[bytes] = ...) -> None: ...
 
 class ControlRequest(_message.Message):
     __slots__ = ("vote", "timeout_now", "ping")
@@ -926,7 +928,7 @@ class Member(_message.Message):
     def __init__(self, id: _Optional[int] = ..., address: _Optional[str] = ..., is_learner: bool = ..., is_wiped: bool = ..., joined: _Optional[int] = ..., disk: _Optional[bytes] = ..., former_addresses: _Optional[_Iterable[str]] = ..., member_address: _Optional[str] = ...) -> None: ...
 
 class StatusReply(_message.Message):
-    __slots__ = ("id", "role", "term", "leader_id", "commit_index", "applied_index", "last_log_index", "cluster_id", "members", "version", "keys", "revision", "serving", "log_syncs", "first_log_index", "snapshot_index", "state_bytes", "quota_bytes", "membership", "members_digest", "serves_requests", "state_version", "examination", "view", "lease_wait_ms", "log_time_ms", "token_uses", "committed_members", "committed_members_index", "token", "former_peers", "rivals", "reachability", "ancestors", "former_lists", "awaits_init", "is_removed", "disk", "certificates", "load")
+    __slots__ = ("id", "role", "term", "leader_id", "commit_index", "applied_index", "last_log_index", "cluster_id", "members", "version", "keys", "revision", "serving", "log_syncs", "first_log_index", "snapshot_index", "state_bytes", "quota_bytes", "membership", "members_digest", "serves_requests", "state_version", "examination", "view", "lease_wait_ms", "log_time_ms", "reads", "reads_reason", "token_uses", "committed_members", "committed_members_index", "token", "former_peers", "rivals", "reachability", "ancestors", "former_lists", "awaits_init", "is_removed", "disk", "certificates", "load")
     ID_FIELD_NUMBER: _ClassVar[int]
     ROLE_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
@@ -953,6 +955,8 @@ class StatusReply(_message.Message):
     VIEW_FIELD_NUMBER: _ClassVar[int]
     LEASE_WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     LOG_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    READS_FIELD_NUMBER: _ClassVar[int]
+    READS_REASON_FIELD_NUMBER: _ClassVar[int]
     TOKEN_USES_FIELD_NUMBER: _ClassVar[int]
     COMMITTED_MEMBERS_FIELD_NUMBER: _ClassVar[int]
     COMMITTED_MEMBERS_INDEX_FIELD_NUMBER: _ClassVar[int]
@@ -993,6 +997,8 @@ class StatusReply(_message.Message):
     view: bytes
     lease_wait_ms: int
     log_time_ms: int
+    reads: str
+    reads_reason: str
     token_uses: _containers.RepeatedCompositeFieldContainer[TokenUse]
     committed_members: _containers.RepeatedScalarFieldContainer[int]
     committed_members_index: int
@@ -1007,7 +1013,7 @@ class StatusReply(_message.Message):
     disk: DiskStatus
     certificates: Certificates
     load: Load
-    def __init__(self, id: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader_id: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_log_index: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., version: _Optional[str] = ..., keys: _Optional[int] = ..., revision: _Optional[int] = ..., serving: bool = ..., log_syncs: _Optional[int] = ..., first_log_index: _Optional[int] = ..., snapshot_index: _Optional[int] = ..., state_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., membership: _Optional[str] = ..., members_digest: _Optional[bytes] = ..., serves_requests: bool = ..., state_version: _Optional[int] = ..., examination: _Optional[_Union[Examination, _Mapping]] = ..., view: _Optional[bytes] = ..., lease_wait_ms: _Optional[int] = ..., log_time_ms: _Optional[int] = ..., token_uses: _Optional[_Iterable[_Union[TokenUse, _Mapping]]] = ..., committed_members: _Optional[_Iterable[int]] = ..., committed_members_index: _Optional[int] = ..., token: _Optional[bytes] = ..., former_peers: _Optional[_Iterable[str]] = ..., rivals: _Optional[_Iterable[bytes]] = ..., reachability: _Optional[_Union[Reachability, _Mapping]] = ..., ancestors: _Optional[_Iterable[bytes]] = ..., former_lists: _Optional[_Iterable[bytes]] = ..., awaits_init: bool = ..., is_removed: bool = ..., disk: _Optional[_Union[DiskStatus, _Mapping]] = ..., certificates: _Optional[_Union[Certificates, _Mapping]] = ..., load: _Optional[_Union[Load, _Mapping]] = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader_id: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_log_index: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., version: _Optional[str] = ..., keys: _Optional[int] = ..., revision: _Optional[int] = ..., serving: bool = ..., log_syncs: _Optional[int] = ..., first_log_index: _Optional[int] = ..., snapshot_index: _Optional[int] = ..., state_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., membership: _Optional[str] = ..., members_digest: _Optional[bytes] = ..., serves_requests: bool = ..., state_version: _Optional[int] = ..., examination: _Optional[_Union[Examination, _Mapping]] = ..., view: _Optional[bytes] = ..., lease_wait_ms: _Optional[int] = ..., log_time_ms: _Optional[int] = ..., reads: _Optional[str] = ..., reads_reason: _Optional[str] = ..., token_uses: _Optional[_Iterable[_Union[TokenUse, _Mapping]]] = ..., committed_members: _Optional[_Iterable[int]] = ..., committed_members_index: _Optional[int] = ..., token: _Optional[bytes] = ..., former_peers: _Optional[_Iterable[str]] = ..., rivals: _Optional[_Iterable[bytes]] = ..., reachability: _Optional[_Union[Reachability, _Mapping]] = ..., ancestors: _Optional[_Iterable[bytes]] = ..., former_lists: _Optional[_Iterable[bytes]] = ..., awaits_init: bool = ..., is_removed: bool = ..., disk: _Optional[_Union[DiskStatus, _Mapping]] = ..., certificates: _Optional[_Union[Certificates, _Mapping]] = ..., load: _Optional[_Union[Load, _Mapping]] = ...) -> None: ...
 
 class DiskStatus(_message.Message):
     __slots__ = ("sync_ms", "stalled_ms", "is_hung", "is_deposed")

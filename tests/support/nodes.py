@@ -27,7 +27,7 @@ from tests.support.processes import free_addresses, wait_until
 
 QUICK = NodeConfig(election_timeout=0.3, heartbeat_interval=0.05, lease_duration=0.2)
 """For tests that need elections."""
-STEADY = NodeConfig(election_timeout=10.0, heartbeat_interval=0.05, peer_timeout=10.0, leases=False)
+STEADY = NodeConfig(election_timeout=10.0, heartbeat_interval=0.05, peer_timeout=10.0, leases="off")
 """For tests whose leader must stay the leader, even without followers. Elected by `Members.elect`."""
 
 

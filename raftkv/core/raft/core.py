@@ -279,6 +279,11 @@ class Raft(Member):
         """Replace the payload of the NO-OP that this member appends when it next becomes the leader."""
         self.config = replace(self.config, term_settings=settings)
 
+    def give_up_lease(self, reason: str) -> None:
+        """End this member's lease, and hold none from now on. It asks for no more promises, but keeps its own."""
+        self.lease = None
+        self.config = replace(self.config, lease_duration=0.0, lease_reason=reason)
+
     def snapshot_saved(self, index: int) -> None:
         """Call this when the storage has adopted this member's own snapshot of the entries up to `index`."""
         self.log.configurations.compact(index)

@@ -183,6 +183,8 @@ class Config:
     lease_duration: float = 0.4
     """The length of the lease that a leader asks its followers to promise. 0: no leases, so every read uses
     ReadIndex."""
+    lease_reason: str = ""
+    """Why this member uses a lease, or none. Only for monitoring."""
     clock_drift: float = 0.01
     """How far the rate of a member's clock may differ from the true one, as a fraction."""
     max_append_bytes: int = 1 << 20

@@ -103,6 +103,9 @@ class ReplicaStatus:
     replication_stall: Stall = Stall.NONE
     """Whether the leader's entries do not arrive at this member or at a quorum, although its heartbeats do."""
     has_lost_directory: bool = False
+    uses_lease: bool = False
+    """Whether this member serves reads under a lease when it leads. `lease_reason` says why, or why not."""
+    lease_reason: str = ""
 
     def membership_of(self, member: int) -> str:
         """A member's part in the latest configuration of this log: voter, learner or none."""
@@ -200,6 +203,7 @@ class Replica:
         different moments."""
         raft = self.raft
         role = raft.role
+        config = raft.config
         lease_wait = max(role.serve_from - raft.now, 0.0) if isinstance(role, Leader) else 0.0
         return ReplicaStatus(
             role=ROLE_NAMES[type(role)],
@@ -223,6 +227,8 @@ class Replica:
             has_caught_up=self.machine.applied_index >= raft.caught_up_at,
             replication_stall=stalls.known_stall(raft),
             has_lost_directory=raft.has_lost_directory,
+            uses_lease=config.lease_duration > 0,
+            lease_reason=config.lease_reason,
         )
 
     # ---- inputs ------------------------------------------------------------------------------------------------------

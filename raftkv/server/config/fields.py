@@ -151,8 +151,10 @@ def parse(key: str, field: Field[Any], written: str) -> Any:
             value = configparser.ConfigParser.BOOLEAN_STATES[written.lower()]
         elif kind == "file":
             value = _readable(key, written) if written else None
+        elif kind == "choice":
+            value = _choice(field, written.lower())
         else:
-            value = written.lower() if kind == "choice" else written or field.default
+            value = written or field.default
     except ConfigError:
         raise
     except (ValueError, KeyError):
@@ -160,6 +162,12 @@ def parse(key: str, field: Field[Any], written: str) -> Any:
         raise ConfigError(f"{key} must be {expected(field)}, not {written!r}{hint}") from None
     check(key, field, value)
     return value
+
+
+def _choice(field: Field[Any], word: str) -> str:
+    """If on and off are among the choices, accept them in all the spellings of a switch."""
+    is_on = configparser.ConfigParser.BOOLEAN_STATES.get(word)
+    return show_plain(is_on) if is_on is not None and {"on", "off"} <= {*field.metadata["choices"]} else word
 
 
 def _number(field: Field[Any], written: str) -> float:

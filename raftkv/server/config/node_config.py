@@ -62,7 +62,7 @@ class NodeConfig:
 
     # Leader leases and elections
     lease_duration: float = seconds(0.4, 0.001, 3600, "how long a leader may serve reads locally")
-    leases: bool = switch(True, "off: the leader asks a majority before each read")
+    leases: str = choice(("auto", "on", "off"), "whether a leader reads without asking a majority")
     clock_drift: float = number(0.01, 0, 0.5, "by what fraction a clock may run too fast or too slow")
     election_timeout: float = seconds(0.5, 0.01, 3600, "without a leader for this long, a follower starts an election")
     heartbeat_interval: float = seconds(0.1, 0.001, 3600, "how often the leader contacts an idle follower")

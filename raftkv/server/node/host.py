@@ -8,6 +8,7 @@ from functools import partial
 from raftkv.common.protocol.cluster_ids import etcd_id_of
 from raftkv.common.protocol.versions import cluster_supports
 from raftkv.common.system import clock
+from raftkv.common.system.machine import machine_id
 from raftkv.core.raft.types import SnapshotMeta
 from raftkv.core.replica.inputs import Input, Reachable, Unreachable
 from raftkv.core.replica.replica import Replica
@@ -116,6 +117,8 @@ class MemberHost:
         self.founding.identity.pinged(request, is_admitted)
         if is_admitted:
             self.file_systems[request.candidate_id] = request.file_system
+            if request.machine and request.machine != machine_id():
+                self.peers.remote_peer = request.candidate_id
             self.peers.connection_check.pinged(request.candidate_id, request.process)
 
     def note_misdirected(self, claimed_id: int, where: str, why: str) -> None:

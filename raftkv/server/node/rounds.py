@@ -23,6 +23,7 @@ from raftkv.core.storage.interface import LogStorage
 from raftkv.server.api.peer_calls import PeerCalls
 from raftkv.server.config import NodeConfig
 from raftkv.server.node.founding import Founding
+from raftkv.server.node.leader_lease import LeaseGuard
 from raftkv.server.node.monitors.disk_monitor import STALL_S
 from raftkv.server.node.monitors.message_log import MessageLog
 from raftkv.server.node.monitors.monitor import Monitor
@@ -73,6 +74,7 @@ class Rounds:
     def __post_init__(self) -> None:
         self.deadline = self.replica.deadline
         self._sync_times = self.storage.sync_times
+        self._lease_guard = LeaseGuard(self.config, self.replica.raft, self.peers)
         self._began_at = self._ping_at = 0.0
         self._pause_at = math.inf
         """The time at which the current round next pauses for heartbeats."""
@@ -112,6 +114,7 @@ class Rounds:
             self._repeated_limit = limit
             raft.set_term_settings(first_settings(self.config, self.nonce, limit))
         peers.follow_configuration()
+        self._lease_guard.review()
         self.founding.learn_cluster()
         if now >= self._ping_at:
             self._ping_at = now + PING_INTERVAL_S

@@ -22,6 +22,7 @@ from raftkv.server.config import NodeConfig
 from raftkv.server.config.budget import UNLIMITED
 from raftkv.server.config.fields import MIB, is_derived
 from raftkv.server.config.fitted_limits import FittedLimits
+from raftkv.server.node.leader_lease import initial_reason
 from raftkv.server.peers.transport.sender import SendingLimits
 from raftkv.server.services.admission.limits import ServiceLimits
 from raftkv.server.services.host import BlockingCaller, Host
@@ -130,7 +131,8 @@ def core_config(config: NodeConfig, nonce: bytes, state_limit: int = 0) -> Confi
     return Config(
         election_timeout=config.election_timeout,
         heartbeat_interval=config.heartbeat_interval,
-        lease_duration=config.lease_duration if config.leases else 0.0,
+        lease_duration=0.0 if config.leases == "off" else config.lease_duration,
+        lease_reason=initial_reason(config),
         clock_drift=config.clock_drift,
         max_append_bytes=config.max_append_bytes,
         max_appends_in_flight=config.max_appends_in_flight,

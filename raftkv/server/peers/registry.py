@@ -85,6 +85,8 @@ class PeerRegistry:
             replaces_original=identity.replaces_original,
         )
         self.connection_check = ConnectionCheck(raft)
+        self.remote_peer = 0
+        """A peer whose ping has come from another machine; 0: none so far. Any thread may set it."""
         self.senders: dict[int, PeerSender] = {}
         self._old_senders: dict[int, PeerSender] = {}
         """Senders to the old address of a member that moves, until it has responded at the new one."""

@@ -93,6 +93,7 @@ def describe_member(replica: Replica, address: str, now: float, status: ReplicaS
         serving=status.serving,
         lease=max(lease.until - now, 0.0) if lease is not None and isinstance(role, Leader) else None,
         lease_duration=config.lease_duration,
+        lease_reason=config.lease_reason,
         lease_wait=max(role.serve_from - now, 0.0) if isinstance(role, Leader) else 0.0,
         election=None if isinstance(role, Leader) else max(role.election_deadline - now, 0.0),
         election_timeout=2 * raft.election_timeout,

@@ -270,6 +270,7 @@ def unknown_member(id: int, address: str) -> ObservedMember:
         serving=False,
         lease=None,
         lease_duration=0.0,
+        lease_reason="",
         lease_wait=0.0,
         election=None,
         election_timeout=0.0,

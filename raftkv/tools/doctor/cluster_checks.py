@@ -308,7 +308,7 @@ def check_settings(view: ExaminedCluster) -> Iterator[Finding]:
 
 def check_clock_speed(view: ExaminedCluster) -> Iterator[Finding]:
     """Report clocks whose speed differs by more than CLOCK_DRIFT allows, which makes lease reads unsafe."""
-    if all(member.settings.get("LEASES") == "off" for member in view.responding):
+    if not any(member.uses_lease for member in view.responding):
         return
     for member, usual, difference in _deviations(view, _speed):
         if abs(difference) > member.setting("CLOCK_DRIFT") + usual.setting("CLOCK_DRIFT"):

@@ -34,7 +34,7 @@ _EPHEMERAL_PORTS: Final = 32768
 _FOR_THE_OPERATOR: Final = {
     "the machines": (
         "They must fail independently, their disks must honour fsync and never be rolled back to an older copy, and a "
-        "service manager must restart the nodes. If a hypervisor may pause the machines, set LEASES = off."
+        "service manager must restart the nodes."
     ),
     "the firewall": "Open the peer port only to the members, and the monitoring port only to your monitoring system.",
     "where backups and keys are kept": "Copy the backups and the CAs' keys to another machine, and keep them secret.",

@@ -171,7 +171,7 @@ def check_lease(view: ExaminedCluster) -> Iterator[Finding]:
     A lease begins when heartbeats are sent, and has to last until a majority has responded to the next heartbeats.
     """
     leader = view.leader
-    if leader is None or leader.settings.get("LEASES") == "off":
+    if leader is None or not leader.uses_lease:
         return
     trips = sorted(0.0 if id == leader.id else round_trip(leader, id) or math.inf for id in view.voters)
     trip = trips[len(trips) // 2] if trips else 0.0

@@ -120,6 +120,11 @@ class ExaminedMember:
         """The numeric and boolean settings that differ from their defaults."""
         return self.reply.examination.settings
 
+    @property
+    def uses_lease(self) -> bool:
+        """Whether it serves reads under a lease when it leads. A member of 1.10.0 reports only its setting."""
+        return self.reply.reads == "lease" if self.reply.reads else self.settings.get("LEASES") != "off"
+
     def setting(self, key: str) -> float:
         """Return the value of a numeric setting, or its default."""
         from raftkv.server.config import NodeConfig  # imported here, so that other commands start faster

@@ -59,6 +59,8 @@ class ClusterCalls:
             keys=len(machine),
             revision=machine.revision,
             lease_wait_ms=status.lease_wait_ms,
+            reads="lease" if status.uses_lease else "quorum",
+            reads_reason=status.lease_reason,
             log_time_ms=status.log_time_ms,
             log_syncs=status.log_syncs,
             first_log_index=status.first_log_index,

@@ -28,6 +28,7 @@ from raftkv.common.rpc.sockets.connecting import avoid
 from raftkv.common.rpc.stream import Ended
 from raftkv.common.rpc.tls.members import SAME_TRANSPORT
 from raftkv.common.rpc.transports import TimedStream, stream_type
+from raftkv.common.system.machine import machine_id
 from raftkv.core.raft.messages import AppendEntries, RequestVote, TimeoutNow
 from raftkv.core.raft.types import EntryKind, payload_bytes
 from raftkv.core.storage.durations import FINE_LIMITS_S, Durations
@@ -283,6 +284,7 @@ class PeerSender:
             address=address,
             process=process,
             file_system=self._file_system,
+            machine=machine_id(),
         )
         self._control.ping(claim)
         self._abandon_entries_before(term)

@@ -11,6 +11,9 @@
       `has entries up to ${peer.match}${peer.snapshot ? ", gets a snapshot" : ""}${peer.in_flight ? `, ${peer.in_flight} requests on their way` : ""}`,
     ]);
 
+  const reads = ({ lease_duration, lease_reason }) =>
+    lease_reason ? [["Reads", `${lease_duration ? "under its lease" : "confirmed by a majority"}, since ${lease_reason}`]] : [];
+
   const rows = (member) => [
     ["Address", member.address],
     ["State", member.error ? `${member.state}: ${member.error}` : member.state],
@@ -23,9 +26,9 @@
     ...(member.keys ? [["Keys", member.keys.join(", ") || "none"]] : []),
     ["Snapshot", member.log.snapshot ? `up to entry ${member.log.snapshot}` : "none"],
     member.role === "leader"
-      ? ["Lease", `${seconds(member.lease)} of ${seconds(member.lease_duration)}`]
+      ? ["Lease", member.lease_duration ? `${seconds(member.lease)} of ${seconds(member.lease_duration)}` : "none"]
       : ["Election in", `${seconds(member.election)}, unless it hears a leader`],
-    ...(member.role === "leader" ? replication(member) : []),
+    ...(member.role === "leader" ? [...reads(member), ...replication(member)] : []),
   ];
 
   const draw = () => {

@@ -98,7 +98,7 @@ def test_file_in_the_current_directory_is_read_when_none_is_named(config_file, m
 
 def test_keys_left_out_keep_their_defaults(config_file):
     config_file.write_text("[DEFAULT]\nLEASE_DURATION = 1.5\nLEASES = off\nMAX_SESSIONS=12\n")
-    assert load_config(config_file) == NodeConfig(lease_duration=1.5, leases=False, max_sessions=12)
+    assert load_config(config_file) == NodeConfig(lease_duration=1.5, leases="off", max_sessions=12)
 
 
 @pytest.mark.parametrize("text", ["", "[DEFAULT]\n", "# nothing\n\n[DEFAULT]\n; nothing\n"])
@@ -118,8 +118,10 @@ def test_file_may_be_saved_in_any_way(config_file, encoding, line_end):
 
 @pytest.mark.parametrize(("word", "value"), [("on", True), ("Off", False), ("yes", True), ("0", False), ("TRUE", True)])
 def test_switch_may_be_spelled_in_many_ways(config_file, word, value):
-    config_file.write_text(f"[DEFAULT]\nLEASES = {word}\n")
-    assert load_config(config_file).leases is value
+    config_file.write_text(f"[DEFAULT]\nREPAIR = {word}\nLEASES = {word}\n")
+    config = load_config(config_file)
+    assert config.repair is value
+    assert config.leases == ("on" if value else "off")
 
 
 def test_comment_may_follow_a_value(config_file):
@@ -215,7 +217,7 @@ def test_unknown_key_is_refused(config_file, text, message):
 @pytest.mark.parametrize("head", ["", "[default]\n", "[DEFAULT]\n"])
 def test_section_line_and_letter_case_do_not_matter(config_file, head):
     config_file.write_text(f"{head}leases = off\nLease_Duration = 2\n")
-    assert load_config(config_file) == NodeConfig(leases=False, lease_duration=2.0)
+    assert load_config(config_file) == NodeConfig(leases="off", lease_duration=2.0)
 
 
 @pytest.mark.parametrize(

@@ -26,13 +26,13 @@ def config_file(tmp_path):
 def test_environment_overrides_the_file_and_the_file_overrides_the_default(config_file):
     config_file.write_text("[DEFAULT]\nMAX_SESSIONS = 12\nLEASES = off\n")
     environment = {"RAFTKV_MAX_SESSIONS": "13", "RAFTKV_ELECTION_TIMEOUT": "700 ms", "PATH": "/bin"}
-    expected = NodeConfig(max_sessions=13, leases=False, election_timeout=0.7)
+    expected = NodeConfig(max_sessions=13, leases="off", election_timeout=0.7)
     assert load_config(config_file, environment) == expected
 
 
 def test_environment_alone_suffices(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    assert load_config(None, {"RAFTKV_LEASES": "off"}) == NodeConfig(leases=False)
+    assert load_config(None, {"RAFTKV_LEASES": "off"}) == NodeConfig(leases="off")
 
 
 @pytest.mark.parametrize(
@@ -43,7 +43,7 @@ def test_environment_alone_suffices(tmp_path, monkeypatch):
         ("RAFTKV_MEMBER", "h:1", "unknown variable RAFTKV_MEMBER: do you mean RAFTKV_MEMBERS?"),
         ("RAFTKV_PORT", "50051", "unknown variable RAFTKV_PORT"),
         ("RAFTKV_MAX_SESSIONS", "many", "RAFTKV_MAX_SESSIONS must be a whole number, not 'many'"),
-        ("RAFTKV_LEASES", "", "RAFTKV_LEASES must be on or off, not ''"),
+        ("RAFTKV_LEASES", "", "RAFTKV_LEASES must be auto, on or off, not ''"),
         ("RAFTKV_CLOCK_DRIFT", "2", "RAFTKV_CLOCK_DRIFT must be from 0 to 0.5, not 2.0"),
     ],
 )

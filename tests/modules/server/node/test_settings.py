@@ -64,6 +64,7 @@ def test_algorithm_gets_its_settings():
         election_timeout=1.5,
         heartbeat_interval=0.3,
         lease_duration=0.7,
+        lease_reason=made.lease_reason,
         clock_drift=0.02,
         max_append_bytes=1005,
         max_appends_in_flight=6,
@@ -77,7 +78,7 @@ def test_algorithm_gets_its_settings():
 
 
 def test_leases_can_be_switched_off():
-    assert core_config(replace(SET, leases=False), CLUSTER).lease_duration == 0
+    assert core_config(replace(SET, leases="off"), CLUSTER).lease_duration == 0
 
 
 def test_service_gets_its_limits():

@@ -55,7 +55,7 @@ def await_queued(node, kind):
 @pytest.fixture
 def members(new_members, monkeypatch):
     monkeypatch.setattr(node_module, "core_config", lambda *given: replace(core_config(*given), slow_sync=0.0))
-    members = new_members(1, replace(STEADY, leases=True, lease_duration=9.0))
+    members = new_members(1, replace(STEADY, leases="on", lease_duration=9.0))
     members.start()
     members.wait_until_settled()
     return members

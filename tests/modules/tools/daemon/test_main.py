@@ -389,7 +389,7 @@ def test_environment_supplies_the_arguments_that_are_not_given():
         ("RAFTKV_DATA_DIR", "", "RAFTKV_DATA_DIR: the name is empty"),
         ("RAFTKV_CONFIG", "nowhere.ini", "nowhere.ini: cannot be read"),
         ("RAFTKV_LOG_LEVEL", "loud", "RAFTKV_LOG_LEVEL: 'loud' is not one of debug, info, warning, error"),
-        ("RAFTKV_LEASES", "maybe", "RAFTKV_LEASES must be on or off, not 'maybe'"),
+        ("RAFTKV_LEASES", "maybe", "RAFTKV_LEASES must be auto, on or off, not 'maybe'"),
     ],
 )
 def test_wrong_argument_in_the_environment_is_refused_by_its_name(variable, value, says, tmp_path, monkeypatch, capsys):

@@ -278,7 +278,7 @@ def test_moved_machine_keeps_its_id_and_edits_and_has_both_hosts_until_the_end(f
     set_up(DIR, "--move", "kv-1", "new", "--force")
     assert hosts_of(certificate(DIR / "new/server.pem")) == ["new"]
     assert (SHOP / "addresses").read_text().split() == ["kv-0:2379", "new:2379", "kv-2:2379"]
-    assert (variables_in(DIR / "new/node.env")["RAFTKV_ID"], config_of("new").leases) == ("2", False)
+    assert (variables_in(DIR / "new/node.env")["RAFTKV_ID"], config_of("new").leases) == ("2", "off")
     assert variables_in(DIR / "kv-0/node.env")["RAFTKV_JOIN"] == "new:2380 kv-2:2380"
     assert [b"RAFTKV_MEMBERS" in text for text in contents(DIR, "node.env*").values()] == [False] * 3
     if form == "compose":

@@ -247,14 +247,14 @@ def test_common_settings_reach_each_machine_and_its_own_override_them(encoding):
         file.write("RAFTKV_LEASES=on\n")
     (DIR / "common.env").write_text("# für uns\r\nexport RAFTKV_LEASES = off\r\nRAFTKV_MAX_STATE_BYTES=1GiB", encoding)
     set_up(DIR, "--add", "c")
-    assert [config_of(each).leases for each in "abc"] == [False, True, False]
+    assert [config_of(each).leases for each in "abc"] == ["off", "on", "off"]
     assert {config_of(each).max_state_bytes for each in "abc"} == {1 << 30}
     for line, advice in ("LEASES off", "line 1 is no setting"), ("RAFTKV_ID=1", "differs between"):
         (DIR / "common.env").write_text(line)
         assert advice in refusal(DIR, status=1)
     (DIR / "common.env").write_text("")
     set_up(DIR)
-    assert (config_of("a").leases, contents(DIR, "*.old")) == (True, {})
+    assert (config_of("a").leases, contents(DIR, "*.old")) == ("auto", {})
 
 
 @pytest.mark.parametrize("is_common_first", [False, True])
@@ -274,9 +274,9 @@ def test_own_setting_among_the_generated_ones_overrides_the_common_one_until_it_
     edit("a", "\n", "\nRAFTKV_LEASES=on\n")
     edit("b", "MAX_STATE_BYTES=.*", "MAX_STATE_BYTES=5GiB")
     for gib in 1, 2:
-        assert share(gib) == [(True, gib), (False, 5)]
+        assert share(gib) == [("on", gib), ("off", 5)]
     edit("a", "RAFTKV_LEASES=on\n", "")
-    assert share(2) == [(False, 2), (False, 5)]
+    assert share(2) == [("off", 2), ("off", 5)]
 
 
 def test_setting_that_only_the_new_machine_lacks_is_named():
@@ -295,7 +295,7 @@ def test_edits_are_not_lost():
     unit.write_text("mine")
     assert "c/kv-1/node.env had other contents" in set_up(DIR, "--memory", "16GiB")
     config = config_of("kv-0")
-    assert (config.leases, config.max_state_bytes >> 30, unit.read_text()) == (False, 6, "mine")
+    assert (config.leases, config.max_state_bytes >> 30, unit.read_text()) == ("off", 6, "mine")
     assert contents(DIR, "*.old") == {"kv-1/node.env.old": edited}
 
 

@@ -109,7 +109,7 @@ def test_flags_become_settings(etcd, flags, settings):
 def test_settings_without_a_flag_come_from_the_nodes_own_sources(etcd):
     Path("own.ini").write_text("MAX_SESSIONS = 7")
     config = etcd("--bcrypt-cost=5", RAFTKV_CONFIG="own.ini", RAFTKV_LEASES="off", RAFTKV_BCRYPT_COST="6").config
-    assert (config.max_sessions, config.leases, config.bcrypt_cost) == (7, False, 5)
+    assert (config.max_sessions, config.leases, config.bcrypt_cost) == (7, "off", 5)
 
 
 def test_one_line_names_the_flags_without_effect(etcd):

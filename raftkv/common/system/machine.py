@@ -1,0 +1,47 @@
+"""Identifies the machine that runs this process, and finds out whether it is physical."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import socket
+import sys
+from functools import cache
+from pathlib import Path
+from typing import Final
+
+_VIRTUAL_CLOCK: Final = re.compile("kvm|xen|hyperv")
+_VIRTUAL_HARDWARE: Final = re.compile("QEMU|KVM|Bochs|Xen|VMware|Virtual|Parallels")
+
+
+@cache
+def machine_id() -> bytes:
+    """Return an id that is equal for all processes of a machine. On Linux, its containers have the same id, and its
+    clones have others."""
+    name = _read(Path("/proc/sys/kernel/random/boot_id")) or socket.gethostname()
+    return hashlib.sha256(name.encode(errors="replace")).digest()[:8]
+
+
+@cache
+def is_physical(root: Path = Path("/")) -> bool:
+    """Whether the machine is known to run without a hypervisor. Only Linux on x86 can tell.
+
+    A hypervisor announces itself by a flag of the CPU. It can be told to hide that flag, so its clock source and the
+    name of its hardware count too. A sandbox such as gVisor lists no clock source.
+    """
+    if sys.platform != "linux":
+        return False
+    flags = re.search(r"(?m)^flags\s*:(.*\bsse2\b.*)", _read(root / "proc/cpuinfo"))
+    if flags is None or "hypervisor" in flags[1].split() or _read(root / "sys/hypervisor/type"):
+        return False
+    clocks = _read(root / "sys/devices/system/clocksource/clocksource0/available_clocksource")
+    hardware = _read(root / "sys/class/dmi/id/sys_vendor") + _read(root / "sys/class/dmi/id/product_name")
+    return bool(clocks) and not _VIRTUAL_CLOCK.search(clocks) and not _VIRTUAL_HARDWARE.search(hardware)
+
+
+def _read(path: Path) -> str:
+    """Return the text of a file of the kernel; empty if it can't be read."""
+    try:
+        return path.read_text(encoding="ascii", errors="replace")
+    except OSError:
+        return ""
