@@ -44,6 +44,9 @@ class Readable(Protocol):
         """The socket accepts more data. Called only after `Loop.watch_writing`."""
 
 
+def _nothing() -> None: ...
+
+
 class Loop:
     def __init__(
         self,
@@ -70,9 +73,14 @@ class Loop:
         `can_read` may find no data."""
         self.after_work: list[Callable[[], None]] = []
         """Functions to call once `work` has run. Only for the loop's thread."""
+        self.alarm: Callable[[], None] = _nothing
+        """Called between the reading and `work`, once `alarm_at` has come."""
+        self.alarm_at = math.inf
+        """A time of time.monotonic, which is reset before `alarm` is called. Only for the loop's thread."""
         self._submitted: deque[Callable[[], None]] = deque()
         self._is_stopping = False
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
+        self._thread_id = 0
         self.woke_at = 0.0
         """When the loop last had something to do."""
         self._working_since = math.inf
@@ -120,6 +128,16 @@ class Loop:
         self.submit(run)
         done.wait()
 
+    def raise_alarm(self) -> None:
+        """Let the loop call `alarm` when it has read all that has arrived. Safe from any thread."""
+        if threading.get_ident() == self._thread_id:
+            self.alarm_at = 0.0
+        else:
+            self.submit(self._set_alarm)
+
+    def _set_alarm(self) -> None:
+        self.alarm_at = 0.0
+
     def wake(self) -> None:
         if self._awaken is not None:
             with suppress(OSError):  # the loop has ended, or will wake up anyway, since the socket's buffer is full
@@ -132,7 +150,7 @@ class Loop:
 
     def start_substitute(self) -> None:
         """If the loop is blocked, let another thread read its connections and call the submitted functions until `work`
-        returns. That thread calls neither `work` nor `tick`. Safe from any thread."""
+        returns. That thread does not call `work`, `tick` or `alarm`. Safe from any thread."""
         with self._substitute_lock:
             if self._substitute is not None:
                 return
@@ -165,15 +183,20 @@ class Loop:
 
     def _run(self) -> None:
         try:
-            due = 0.0
+            self._thread_id = threading.get_ident()
+            due = 0.0 if self._tick else math.inf
             while not self._is_stopping or self._submitted:
                 if not self._ready:
-                    seconds = max(due - time.monotonic(), 0.0) if self._tick else None
+                    until = min(due, self.alarm_at)
+                    seconds = None if until == math.inf else max(until - time.monotonic(), 0.0)
                     self._ready.extend(self._poll.poll(seconds if _HAS_EPOLL or seconds is None else 1000 * seconds))
                 self.woke_at = now = time.monotonic()
                 if self._tick is not None and now >= due:
                     due = self._tick(now)
                 self._read(now)
+                if now >= self.alarm_at:
+                    self.alarm_at = math.inf
+                    self.alarm()
                 while True:
                     self._working_since = now
                     try:

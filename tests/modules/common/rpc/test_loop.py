@@ -1,6 +1,7 @@
-"""The substitute of a loop whose work blocks."""
+"""The alarm of a loop, and the substitute of a loop whose work blocks."""
 
 import threading
+import time
 from queue import SimpleQueue
 
 import pytest
@@ -71,3 +72,23 @@ def test_work_runs_again_for_what_the_substitute_has_read(loop, may_work):
     assert reading_thread(loop).name == "substitute"
     may_work.set()
     assert has_worked.wait(60)
+
+
+def test_alarm_is_called_once_by_the_loop_and_not_early(loop):
+    calls = SimpleQueue()
+    loop.alarm = lambda: calls.put((threading.current_thread().name, time.monotonic()))
+    loop.raise_alarm()
+    assert calls.get(timeout=60)[0] == "own"
+    due = time.monotonic() + 0.02
+    loop.submit(lambda: setattr(loop, "alarm_at", due))
+    assert calls.get(timeout=60)[1] >= due
+    loop.run(lambda: None)
+    loop.run(lambda: None)
+    assert calls.empty()
+
+
+def test_alarm_that_the_work_raises_needs_no_further_event(loop):
+    called = threading.Event()
+    loop.alarm = called.set
+    loop.submit(lambda: loop.after_work.append(loop.raise_alarm))
+    assert called.wait(60)
