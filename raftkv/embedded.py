@@ -29,7 +29,7 @@ from raftkv.server.config import unusual
 from raftkv.server.config.sources import parse_config
 from raftkv.server.node import node
 from raftkv.server.node.log_queue import QueuedLogger
-from raftkv.server.node.startup import Start, build_node, check_fallbacks, locate, reserved
+from raftkv.server.node.startup import Start, bind_ports, build_node, check_fallbacks, locate
 from raftkv.server.node.tls import check_members_can_connect, server_tls
 from raftkv.server.peers.bootstrap.types import CannotJoin, Misplaced
 from raftkv.server.services.host import BlockingCaller
@@ -233,9 +233,7 @@ class RaftNode:
             if start.founders is None and canonical(place.address) != canonical(self.address):
                 fix = f"choose another id, or move the member first with client.add_member({self.id}, address)"
                 raise CannotJoin(f"cannot join the cluster: its node {self.id} is at {place.address}; {fix}")
-            self._node, _, notes = build_node(
-                start, place, self._fail, page_checks, lambda done, total: None, log.warning
-            )
+            self._node, notes = build_node(start, place, self._fail, page_checks, lambda done, total: None, log.warning)
         except (CannotJoin, CannotListen, StorageError) as error:
             raise OSError(f"{error}{_about_reloader(error)}") from error
         for note in (*unusual(start.config), *notes):
@@ -271,7 +269,7 @@ class RaftNode:
         with ExitStack() as undo:
             try:
                 if start.known is None and all(member.id != self.id for member in client.members()):
-                    with reserved(start.config, self.address, self._fail):
+                    with closing(bind_ports(start.config, self.address)):
                         client._administration.add_member(self.id, self.address, is_new=True)
                     undo.callback(self._undo_addition, start, client)
             except CannotListen as error:
@@ -284,7 +282,7 @@ class RaftNode:
     def _undo_addition(self, start: Start, client: Client) -> None:
         """Remove the learner that `_join` has added, after a failed start. If this fails too, the member stays a
         learner, and the next start finds it."""
-        with suppress(Error, CannotListen), reserved(start.config, self.address, self._fail):
+        with suppress(Error, CannotListen), closing(bind_ports(start.config, self.address)):
             own = self.id, canonical(self.address), True
             if own in ((member.id, canonical(member.address), member.is_learner) for member in client.members()):
                 client.remove_member(self.id)

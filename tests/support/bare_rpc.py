@@ -19,6 +19,7 @@ from raftkv.common.rpc.call import Call, Receiver
 from raftkv.common.rpc.connection import RpcMethod, ServerConnection
 from raftkv.common.rpc.frames import END_HEADERS, END_STREAM, frame
 from raftkv.common.rpc.server import SILENCE_S, RpcServer
+from raftkv.common.rpc.sockets.listening import ServerSockets
 from raftkv.common.rpc.tls.server import ServerTls
 from tests.support.processes import wait_until
 
@@ -195,10 +196,10 @@ class Serving:
         self.calls: SimpleQueue[Noted] = SimpleQueue()
         """Of Noted."""
         self.methods: dict[str, Callable[[Call], Receiver]] = {"Noted": self._note, "Single": Single, "Echo": Echo}
-        self.server = RpcServer(
-            self._find, self.bugs.append, self.bugs.append, max_message_bytes, max_calls, 1000, None, tls
-        )
-        self.port = self.server.listen("127.0.0.1:0")
+        sockets = ServerSockets()
+        self.port = sockets.listen("127.0.0.1:0")
+        note = self.bugs.append
+        self.server = RpcServer(sockets, self._find, note, note, max_message_bytes, max_calls, 1000, tls)
         self.address = f"127.0.0.1:{self.port}"
         self.server.start()
 

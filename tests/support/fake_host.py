@@ -34,10 +34,11 @@ from raftkv.core.state.hooks import Hooks
 from raftkv.core.state.machine import StateMachine
 from raftkv.core.state.store import Found
 from raftkv.server.api.authenticator import Authenticator
-from raftkv.server.api.listener import Listener, ListenerLimits
+from raftkv.server.api.listener import Listener, ListenerLimits, new_sockets
 from raftkv.server.api.native.context import ClientContext
 from raftkv.server.api.native.service import NativeApi
 from raftkv.server.api.peer_calls import PeerApi, PeerCalls
+from raftkv.server.api.pools import Pools
 from raftkv.server.api.standard.health import register_health
 from raftkv.server.api.standard.reflection import register_reflection
 from raftkv.server.config import NodeConfig
@@ -51,7 +52,6 @@ from raftkv.server.services.auth.callers import Callers
 from raftkv.server.services.server import Server
 from raftkv.wire import raft_pb2 as wire
 from tests.support.memory_storage import MemoryStorage
-from tests.support.processes import free_port
 
 LIMITS = replace(
     service_limits(NodeConfig()),
@@ -340,23 +340,20 @@ def fake_node(
     **server_limits: int,
 ) -> Iterator[FakeNode]:
     host, bugs, storage, notes = FakeHost(), list[BaseException](), MemoryStorage(), list[str]()
-    server = Listener(
-        ListenerLimits(**{**SERVER_LIMITS, **server_limits}, call_timeout=limits.call_timeout),
-        peers=2,
-        fail=bugs.append,
-        run_queued=host.run_queued,
-    )
+    listening = ListenerLimits(**{**SERVER_LIMITS, **server_limits}, call_timeout=limits.call_timeout)
+    sockets = new_sockets(listening, None)
+    address = f"127.0.0.1:{sockets.listen('127.0.0.1:0')}"
+    pools = Pools(listening.client_threads, 2, bugs.append)
     host.machine = StateMachine(Hooks(auth_changed=lambda: authenticator.check_open_calls()))
     receiver = SnapshotReceiver(host, IncomingSnapshot(lambda: storage.begin_snapshot()), notes.append)
-    core = Server(host, limits, 1.0, server.run_call)
+    core = Server(host, limits, 1.0, pools.run_call)
+    server = Listener(listening, sockets, pools, core, host.run_queued)
     peer_calls = host.peer_calls = PeerCalls(core, 5.0, receiver, lambda *_: None, server.needs_proof)
     peers = PeerApi(peer_calls, server, core.profiles)
     authenticator = Authenticator(core)
     native = NativeApi(core, authenticator, server)
     register_health(server.methods, server.client_loop)
     register_reflection(server.methods, server.client_loop)
-    address = f"127.0.0.1:{free_port()}"
-    server.listen(address)
     server.start()
     server.client_loop.run(host.run_queued)  # so that its first requests are queued too
     native.context.start()

@@ -19,7 +19,7 @@ from raftkv.server.api.http.exposition import values
 from raftkv.server.api.listener import Listener
 from raftkv.server.config import NodeConfig
 from raftkv.server.node.node import NodeRuntime
-from raftkv.server.node.startup import listener_for
+from raftkv.server.node.startup import bind_ports
 from raftkv.tools.page_checks import page_checks
 from raftkv.wire import raft_pb2 as wire
 from tests.support.machines import digest_of
@@ -70,12 +70,12 @@ class Members:
     def open(self, id: int, listen: str = "") -> NodeRuntime:
         """Create a node without starting it. `listen`: where it listens, if not at its address."""
         fail = self.failures[id].append
-        server = self.listeners[id] = listener_for(lambda: node, self.config, len(self.addresses) - 1, fail)
-        server.listen(listen or self.addresses[id])
+        sockets = bind_ports(self.config, listen or self.addresses[id])
         storage: LogStorage = Storage(
             self._directory / str(id), member_id=id, members=self.addresses, segment_bytes=self.config.segment_bytes
         )
-        node = self.nodes[id] = NodeRuntime(self.config, storage, server, fail, page_checks)
+        node = self.nodes[id] = NodeRuntime(self.config, storage, sockets, None, fail, page_checks)
+        self.listeners[id] = node.listener
         return node
 
     def start(self, *ids: int) -> None:

@@ -7,12 +7,10 @@ one that this method chooses (`Call.move`). Clients' TLS handshakes have a loop 
 
 from __future__ import annotations
 
-import os
 import socket
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from functools import partial
 from itertools import islice
 from typing import Final
@@ -27,8 +25,8 @@ from raftkv.common.rpc.headers import RequestHeaders
 from raftkv.common.rpc.loop import Loop
 from raftkv.common.rpc.sockets.accounts import Account
 from raftkv.common.rpc.sockets.connecting import close_after_fork
-from raftkv.common.rpc.sockets.listening import bind, bind_unix, show_host
-from raftkv.common.rpc.sockets.ports import SHARED, Audience, Port
+from raftkv.common.rpc.sockets.listening import BoundSocket, ServerSockets, show_host
+from raftkv.common.rpc.sockets.ports import Audience
 from raftkv.common.rpc.sockets.spare_files import SpareFiles
 from raftkv.common.rpc.tls.server import ServerTls
 from raftkv.common.system import timed_waits
@@ -63,13 +61,13 @@ _NO_FILES: Final = "the node is out of open files (ulimit -Hn)"
 class RpcServer:
     def __init__(
         self,
+        sockets: ServerSockets,
         find: Callable[[str], RpcMethod | None],
         fail: Callable[[BaseException], None],
         note_bug: Callable[[BaseException], None],
         max_message_bytes: int,
         max_calls: int,
         max_connections: int,
-        speak_http1: Callable[[ServerConnection], Receiver] | None = None,
         tls: ServerTls | None = None,
         per_address: AddressLimit | None = None,
         share_per_address: float = 1.0,
@@ -78,20 +76,20 @@ class RpcServer:
         ),
         refusal_at: Callable[[Audience, RequestHeaders], str] = lambda audience, request: "",
         run_queued: Callable[[], None] | None = None,
-        speak_http2: Callable[[Call], Receiver] | None = None,
-        gate: LargeRequestLimiter | None = None,
+        limiter: LargeRequestLimiter | None = None,
     ) -> None:
         """`find` returns the method of a path. `fail` gets an exception that must stop the process, `note_bug` one that
         has only ended a connection. `max_calls` limits the concurrent calls of a connection. `max_message_bytes` limits
         the size of a request. Without `tls`, all connections are plain. With `run_queued`, clients get a loop of their
-        own, which calls it after it has read all data that had arrived. A node with little memory has a `gate`."""
+        own, which calls it after it has read all data that had arrived. A node with little memory has a
+        `limiter`."""
         least = 2 * max_message_bytes
-        of_clients = 0 if gate is None else max(8 * gate.limit, least)
+        of_clients = 0 if limiter is None else max(8 * limiter.limit, least)
         arriving = Arriving(max(_ARRIVING_BYTES, least), share_per_address, max_message_bytes, of_clients)
-        self.limits = Limits(max_message_bytes, max_calls, arriving, Deadlines(), gate)
+        self.limits = Limits(max_message_bytes, max_calls, arriving, Deadlines(), limiter)
         self.find = find
         self.note_bug = note_bug
-        self.speak_http1 = speak_http1 or Http1Refusal
+        self.speak_http1: Callable[[ServerConnection], Receiver] = Http1Refusal
         self.tls = tls
         self._max_connections = max_connections
         self._per_address = per_address or AddressLimit(1 << 20)
@@ -103,9 +101,7 @@ class RpcServer:
         member. Then the limits per address do not apply to this connection."""
         self.refusal_at = refusal_at
         """Why a gRPC call is not served at a port for this audience; empty if it is."""
-        self._listening: list[_Listening] = []
-        self.hosts: list[tuple[str, Port]] = []
-        """The IP addresses on which this server listens. A host name may have several."""
+        self._listening = [_Listening(bound, self._accept) for bound in sockets.bound]
         self._connections: dict[ServerConnection, None] = {}
         """The open connections, in the order in which they were accepted."""
         self.pinged: dict[ServerConnection, None] = {}
@@ -121,7 +117,7 @@ class RpcServer:
         self.default_loop = None if run_queued is None else self.add_loop("clients", run_queued, max_connections)
         """The loop for clients' connections. It also gets connections that have sent much data without a call, or have
         called an unknown method."""
-        self._pages = None if speak_http2 is None else RpcMethod(speak_http2, self.default_loop)
+        self._pages: RpcMethod | None = None
         """Handles the requests of HTTP/2 that are not gRPC."""
         self._spare_files = SpareFiles()
         self.refused = {"connections": 0, "connections_per_address": 0, "open_files": 0}
@@ -138,19 +134,14 @@ class RpcServer:
         self._loops.append(Loop(name, work, self._fail, max_connections=max_connections))
         return self._loops[-1]
 
-    # ---- the addresses -----------------------------------------------------------------------------------------------
+    def serve_http(
+        self, speak_http1: Callable[[ServerConnection], Receiver], speak_http2: Callable[[Call], Receiver] | None
+    ) -> None:
+        """Pass the requests that are not gRPC to these functions, and do not refuse them. Call this before `start`."""
+        self.speak_http1 = speak_http1
+        self._pages = None if speak_http2 is None else RpcMethod(speak_http2, self.default_loop)
 
-    def listen(self, address: str, port: Port = SHARED) -> int:
-        """Bind one more address (`host:port`), and return its port's number. Raises CannotListen. Clients that connect
-        wait until `start`."""
-        sockets = bind(address)
-        self._listening += [_Listening(opened, port, self._accept) for opened in sockets]
-        self.hosts += [(show_host(opened.getsockname()), port) for opened in sockets]
-        return int(sockets[0].getsockname()[1])
-
-    def listen_unix(self, path: str, port: Port) -> None:
-        """Like `listen`, for a Unix socket."""
-        self._listening.append(_Listening(bind_unix(path), port, self._accept, os.path.abspath(path)))
+    # ---- starting and stopping ---------------------------------------------------------------------------------------
 
     def start(self) -> None:
         """Serve calls from now on."""
@@ -254,7 +245,7 @@ class RpcServer:
     def _stop_listening(self) -> None:
         self._pause()
         for listening in self._listening:
-            listening.close()
+            listening.bound.close()
         self._listening.clear()
 
     def _pause(self) -> None:
@@ -265,7 +256,7 @@ class RpcServer:
         for listening in self._listening:
             self._acceptor_loop.forget(listening)
 
-    def _accept(self, listening: _Listening, now: float) -> None:
+    def _accept(self, listening: BoundSocket, now: float) -> None:
         for accepted in range(_ACCEPT_AT_ONCE):
             try:
                 connected, place = listening.socket.accept()
@@ -325,18 +316,15 @@ class RpcServer:
         if connection.loop is not self.default_loop or (request is not None and self.is_member(connection, request)):
             return ""
         connection.account = origin = connection.origin
-        self._limit_send_buffer(connection.socket)
+        if self.limits.gate is not None:
+            # On a node with little memory, keep the kernel from buffering megabytes for a client that does not read.
+            # The responses then wait in the node, which counts them.
+            limit_unsent(connection.socket, self.limits.gate.window)
         if self._spare_files.are_released:
             return self._refuse(connection, "open_files", _NO_FILES)
         if len(origin.connections) <= self._per_address.ceiling:
             return ""
         return self._refuse(connection, "connections_per_address", self._per_address.refusal(origin))
-
-    def _limit_send_buffer(self, opened: object) -> None:
-        """On a node with little memory, keep the kernel from buffering megabytes for a client that does not read. The
-        responses then wait in the node, which counts them."""
-        if self.limits.gate is not None:
-            limit_unsent(opened, self.limits.gate.window)
 
     def _refuse(self, connection: ServerConnection, limit: str, reason: str) -> str:
         """Count a connection as refused by this limit, and return the reason. A few connections for monitoring are
@@ -382,28 +370,14 @@ def _traffic_of(connection: ServerConnection) -> dict[tuple[Loop, str], int]:
 class _Listening:
     """A socket that accepts connections."""
 
-    def __init__(
-        self, listening: socket.socket, port: Port, accept: Callable[[_Listening, float], None], path: str = ""
-    ) -> None:
-        """`path` is the file of a Unix socket; empty for TCP."""
-        # Otherwise a process forked by a program with an embedded node would keep the address in use.
-        close_after_fork(listening)
-        self.socket = listening
-        self.port = port
-        self.path = path
+    def __init__(self, bound: BoundSocket, accept: Callable[[BoundSocket, float], None]) -> None:
+        self.bound = bound
         self._accept = accept
 
-    def close(self) -> None:
-        if self.path:
-            with suppress(OSError):
-                # Unlink before closing: once the socket is closed, another process may take the path.
-                os.unlink(self.path)
-        self.socket.close()
-
     def fileno(self) -> int:
-        return self.socket.fileno()
+        return self.bound.socket.fileno()
 
     def can_read(self, now: float) -> None:
-        self._accept(self, now)
+        self._accept(self.bound, now)
 
     def can_write(self) -> None: ...

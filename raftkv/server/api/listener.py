@@ -1,16 +1,8 @@
-"""Listens on the node's address, and has the threads and limits for the calls of all APIs.
+"""Accepts the node's connections, and has the event loops and limits for the calls of all APIs.
 
 One thread reads the connections of all clients. It checks their requests and queues them. When it has read all data
-that had arrived, it lets the replica process all queued requests together. Calls that may block run in other threads.
-Each kind has its own pool, so that no kind can starve another:
-
-    peer         unary calls of members, which clients must not delay
-    client       changes of the cluster, and work that would block the replica for long, such as long ranges
-    lists        searches all keys, and encodes large responses of the native API
-    responses    encodes large responses of etcd's API
-    status-pool  Status
-    install      InstallSnapshot
-    backup       Backup, and Snapshot of etcd's API
+that had arrived, it lets the replica process all queued requests together. Calls that may block run in other threads
+(pools.py).
 
 The number of clients' calls is limited. Some are processed at the same time, some more may wait, and all others are
 refused before they have any effect. Calls with snapshots and backups are limited too, since each may need some
@@ -23,12 +15,9 @@ connection's limit, for up to 10,000 such calls (`keep_open` in rpc/http2.py).
 
 from __future__ import annotations
 
-import logging
 import math
 import time
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final
@@ -37,26 +26,22 @@ from raftkv.common.protocol.addresses import is_loopback
 from raftkv.common.rpc import headers
 from raftkv.common.rpc import server as rpc
 from raftkv.common.rpc.call import AnyCall, Call, Receiver, at_end
-from raftkv.common.rpc.connection import Http1Refusal, ServerConnection
+from raftkv.common.rpc.connection import ServerConnection
 from raftkv.common.rpc.counting.address_limit import AddressLimit
 from raftkv.common.rpc.counting.calls import Calls
 from raftkv.common.rpc.counting.limits import LargeRequestLimiter
-from raftkv.common.rpc.methods import Methods, Run
-from raftkv.common.rpc.sockets.ports import Audience, Port
+from raftkv.common.rpc.methods import Methods
+from raftkv.common.rpc.sockets.listening import ServerSockets
+from raftkv.common.rpc.sockets.ports import Audience
 from raftkv.common.rpc.tls.server import ServerTls
 from raftkv.common.rpc.transports import BUILTIN
 from raftkv.common.system import timed_waits
 from raftkv.common.system.sockets import raise_descriptor_limit
-from raftkv.core.raft.log import InvariantBroken
-from raftkv.core.storage.interface import StorageError
+from raftkv.server.api.pools import Pools
 from raftkv.server.api.ports import refusal_at
 from raftkv.server.peers.membership import CLUSTER_HEADER
+from raftkv.server.services.server import Server
 
-log = logging.getLogger("raftkv")
-
-_STATUS_THREADS: Final = 2
-_BACKUP_THREADS: Final = 4
-_PEERS_AT_LEAST: Final = 8
 _OWN_DESCRIPTORS: Final = 1000
 """The number of file descriptors that are reserved for the disk and the peers. If the system allows fewer than twice
 this number, half of them are reserved."""
@@ -122,89 +107,65 @@ class Listener:
     def __init__(
         self,
         limits: ListenerLimits,
-        peers: int,
-        fail: Callable[[BaseException], None],
+        sockets: ServerSockets,
+        pools: Pools,
+        server: Server,
+        run_queued: Callable[[], None],
         tls: ServerTls | None = None,
-        run_queued: Callable[[], None] = lambda: None,
-        speak_http1: Callable[[ServerConnection], Receiver] = Http1Refusal,
-        speak_http2: Callable[[Call], Receiver] | None = None,
-        user_of: Callable[[Any], str] | None = None,
-        client_address: Callable[[], str] = str,
-        has_users: Callable[[], bool] = bool,
-        spare_memory: Callable[[], float] = float,
     ) -> None:
-        """`fail` has to stop the node. It gets an exception after which the node's responses could be wrong. A loop
-        calls `run_queued` after it has read all data that had arrived. `speak_http1` and `speak_http2` handle the
-        requests that are not gRPC, `user_of` is as in `Calls`, and `client_address` returns the address to which a
-        client is referred if it calls the port for members. `has_users` says whether authentication is on.
-        `spare_memory` returns how many bytes of memory the data leaves free. None of the functions from `run_queued` on
-        is called before `start`."""
-        self.member_tls = None if tls is None else tls.members
-        """How to connect to other members."""
+        """`sockets` come from `new_sockets`. The listener closes them, and starts and stops the pools. A loop calls
+        `run_queued` after it has read all data that had arrived."""
         self.has_tls = tls is not None and tls.needs_clients
         """Whether all clients need TLS."""
         self.tls = tls
-        self._fail = fail
-        self.bugs = 0
-        """The number of exceptions that have ended only the call or the connection that caused them."""
-        peers = max(peers, _PEERS_AT_LEAST)  # members may be added later
-        threads = {
-            "peer": 4 * peers,
-            "client": limits.client_threads,
-            "lists": 1,
-            "responses": 1,
-            "status-pool": _STATUS_THREADS,
-            "install": peers + 1,
-            "backup": _BACKUP_THREADS,
-        }
-        self._pools = {name: ThreadPoolExecutor(count, name) for name, count in threads.items()}
-        self._transfers = 4 * peers
+        self.pools = pools
+        self.pool = pools.runner
+        self.run_in_background = pools.runner("client")
+        """Does work for a client. An exception stops the node."""
+        self.hosts = [*dict.fromkeys(host for host, port in sockets.hosts if port.is_for_members)]
+        """The IP addresses on which this node listens for members. A host name may have several."""
+        reachable = {port for host, port in sockets.hosts if not is_loopback(f"{host}:1")}
+        self.open_ports = {port for port in reachable if port.audience is not Audience.MONITORING}
+        """The ports for clients and members to which other machines can connect."""
+        self._transfers = 4 * pools.peers
         """The most concurrent calls with snapshots. Calls with backups have a separate limit of the same size. The
         limit is higher than the number of threads, since a new call may begin before the node notices the end of the
         old one."""
-        self.run_in_background = self.pool("client")
-        """Does work for a client. An exception stops the node."""
-        self.run_call: Run = partial(self._submit, "client", self._note_bug)
-        """Does the work of a call in the same pool. An exception is handled as in any other call."""
-        self.methods = Methods(self._note_bug)
+        self.methods = Methods(pools.note_bug)
         descriptors = raise_descriptor_limit()
         connections = descriptors - min(descriptors // 2, _OWN_DESCRIPTORS)
         others = _OTHER_STREAMS_FOR_EACH * limits.max_streams
         why_no_streams = f"{_OTHER_STREAMS_FOR_EACH} times MAX_CLIENT_STREAMS"
-        gate = None
+        limiter = None
         if small := limits.of_small_node:
             connections = min(connections, small.connections)
             if small.other_streams < others:
                 others, why_no_streams = small.other_streams, "the node's memory allows no more"
-            queue_limit = partial(_queue_limit, small, spare_memory)
-            gate = LargeRequestLimiter(
+            queue_limit = partial(_queue_limit, small, server.response_budget.spare_memory)
+            limiter = LargeRequestLimiter(
                 small.processed_bytes, small.window, queue_limit, lambda work: self.client_loop.submit(work)
             )
         self._max_connections = connections
         per_address = min(limits.max_connections_per_address, max(int(connections * limits.share_per_address), 1))
-        self._per_address = AddressLimit(per_address, connections, has_users)
+        self._per_address = AddressLimit(per_address, connections, lambda: server.host.state.auth.enabled)
         self._rpc = _server_type(limits)(
+            sockets,
             self.methods.find,
-            fail,
-            self._note_bug,
+            pools.fail,
+            pools.note_bug,
             limits.max_message_bytes,
             limits.max_waiting_calls,
             connections,
-            self._begin_http,
             tls,
             self._per_address,
             limits.share_per_address,
             self._is_member,
-            partial(refusal_at, client_address=client_address),
+            partial(refusal_at, client_address=lambda: server.profiles.client_address(server.host.member_id)),
             run_queued,
-            speak_http2,
-            gate,
+            limiter,
         )
-        self.listen = self._rpc.listen
-        self.listen_unix = self._rpc.listen_unix
         self.responds = self._rpc.responds
         self.account_of = self._rpc.account_of
-        self._speak_http1 = speak_http1
         assert self._rpc.default_loop is not None
         self.client_loop = self._rpc.default_loop
         self.entries_loop = self._rpc.add_loop("entries", run_queued)
@@ -215,8 +176,9 @@ class Listener:
         too_many = f"{calls} calls are in progress and {more} wait already (MAX_WAITING_CALLS)"
         share = limits.share_per_address
         at_once = min(calls, small.calls_at_once) if small else calls
-        self.calls = Calls(at_once, too_many, calls + more - at_once, submit, share, limits.call_timeout, gate=gate)
+        self.calls = Calls(at_once, too_many, calls + more - at_once, submit, share, limits.call_timeout, gate=limiter)
         self.statuses = Calls(calls, too_many, more, submit, share, limits.call_timeout)
+        user_of: Callable[[Any], str] = server.callers.name_for_limits
         lasting = partial(Calls, share=share, user_of=user_of, connections=self._per_address)
         self.long_calls = lasting(calls, f"{calls} calls are in progress already (MAX_WAITING_CALLS)")
         """Calls without a time limit. They are counted separately, so that no other call has to wait for their end."""
@@ -227,6 +189,17 @@ class Listener:
         self._unanswered: dict[AnyCall, float] = {}
         """Stream that has had no response yet -> when it was opened."""
         self._answered = timed_waits.condition()
+
+    def serve_http(
+        self, speak_http1: Callable[[ServerConnection], Receiver], speak_http2: Callable[[Call], Receiver] | None
+    ) -> None:
+        """Register the handlers of the requests that are not gRPC. They run in the clients' loop."""
+
+        def begin_http1(connection: ServerConnection) -> Receiver:
+            connection.move(self.client_loop)
+            return speak_http1(connection)
+
+        self._rpc.serve_http(begin_http1, speak_http2)
 
     def limit_other_streams(self) -> None:
         """Count the streams of all APIs but the native one. Call this once they have registered their methods."""
@@ -280,21 +253,9 @@ class Listener:
         """How many file descriptors for clients are not used by accepted connections."""
         return self._max_connections - self._rpc.connection_count
 
-    @property
-    def hosts(self) -> list[str]:
-        """The IP addresses on which this node listens for members. A host name may have several."""
-        return [*dict.fromkeys(host for host, port in self._rpc.hosts if port.is_for_members)]
-
-    @property
-    def open_ports(self) -> set[Port]:
-        """The ports for clients and members to which other machines can connect."""
-        ports = {port for host, port in self._rpc.hosts if not is_loopback(f"{host}:1")}
-        return {port for port in ports if port.audience is not Audience.MONITORING}
-
     def start(self) -> None:
         """Serve calls from now on."""
-        for pool in self._pools.values():
-            pool.submit(int)  # starts a thread now: it does the work even if the system can't start others later
+        self.pools.start()
         self._rpc.start()
 
     def traffic(self) -> tuple[int, int, int]:
@@ -308,10 +269,6 @@ class Listener:
     def count_transfers(self) -> Calls:
         """Create a limit for calls with snapshots or backups."""
         return Calls(self._transfers, f"{self._transfers} calls of this kind are under way already")
-
-    def pool(self, name: str) -> Run:
-        """Return a function that does work in a thread of this pool. An exception stops the node."""
-        return partial(self._submit, name, self._fail)
 
     def drain(self, seconds: float, close_streams: Callable[[], None] = lambda: None) -> None:
         """Accept no more connections, and wait until the calls of clients have ended, at most for `seconds`. Calls
@@ -328,8 +285,7 @@ class Listener:
         until these are sent."""
         self._wait_idle(_LAST_RESPONSES_S)
         self._rpc.close()
-        for pool in self._pools.values():
-            pool.shutdown(wait=False)
+        self.pools.stop()
 
     def _wait_idle(self, seconds: float) -> None:
         deadline = time.monotonic() + seconds
@@ -340,38 +296,11 @@ class Listener:
             self._unanswered = {call: at for call, at in self._unanswered.items() if at > idle_before}
             self._answered.wait_for(lambda: not self._unanswered, max(deadline - time.monotonic(), 0.0))
 
-    def _begin_http(self, connection: ServerConnection) -> Receiver:
-        connection.move(self.client_loop)
-        return self._speak_http1(connection)
-
     def _is_member(self, connection: ServerConnection, request: headers.RequestHeaders) -> bool:
         """Whether another member has passed on this request of a client. If members need no certificates, a header
         shows this."""
         names_cluster = CLUSTER_HEADER.encode() in request.fields
         return connection.is_member or (names_cluster and not self.needs_proof() and connection.port.is_for_members)
-
-    # ---- threads -----------------------------------------------------------------------------------------------------
-
-    def _submit(self, pool: str, on_bug: Callable[[BaseException], None], work: Callable[[], None]) -> None:
-        def attempt() -> None:
-            try:
-                work()
-            except BaseException as bug:
-                on_bug(bug)
-
-        # RuntimeError: the node has stopped, or the system cannot start another thread. In the second case, the pool's
-        # other threads do the work.
-        with suppress(RuntimeError):
-            self._pools[pool].submit(attempt)
-
-    def _note_bug(self, bug: BaseException) -> None:
-        """Handle an exception of a call or a connection. It is only logged, since otherwise one client could stop every
-        node that it calls. But after a failure of the disk or of the algorithm, the node has to stop."""
-        if isinstance(bug, StorageError | InvariantBroken) or not isinstance(bug, Exception):
-            self._fail(bug)
-        else:
-            log.error("a call has failed for a reason that is a bug", exc_info=bug)
-            self.bugs += 1
 
 
 def _queue_limit(limits: SmallNodeLimits, spare_memory: Callable[[], float]) -> int:
@@ -384,4 +313,14 @@ def _server_type(limits: ListenerLimits) -> Callable[..., rpc.RpcServer]:
         return rpc.RpcServer
     from raftkv.common.rpc.grpcio.server import GrpcioServer  # here, because importing grpcio takes 0.1 s
 
-    return partial(GrpcioServer, http_address=limits.http_address)
+    return GrpcioServer
+
+
+def new_sockets(limits: ListenerLimits, tls: ServerTls | None) -> ServerSockets:
+    """Return the sockets for a listener with these limits. They have no address yet."""
+    if limits.transport == BUILTIN:
+        return ServerSockets()
+    from raftkv.common.rpc.grpcio.server import GrpcioSockets
+
+    window = limits.of_small_node.window if limits.of_small_node else 0
+    return GrpcioSockets(limits.max_message_bytes, tls.clients if tls else None, limits.http_address, window)

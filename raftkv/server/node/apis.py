@@ -12,6 +12,8 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from raftkv.common.protocol.endpoints import split_list
+from raftkv.common.rpc.connection import Http1Refusal, ServerConnection
+from raftkv.common.system.packages import falls_back
 from raftkv.server.api.authenticator import Authenticator
 from raftkv.server.api.etcd.service import EtcdApi
 from raftkv.server.api.http.exposition import Metric
@@ -80,6 +82,10 @@ class Apis:
         self._http: HttpApi | None = None
         self._http_lock = threading.Lock()
         self._close_observation: Callable[[], None] = lambda: None
+        if falls_back("h11"):
+            listener.serve_http(_refuse_http, None)
+        else:
+            listener.serve_http(lambda opened: self.http.begin_http1(opened), lambda call: self.http.begin_http2(call))
 
     @property
     def http(self) -> HttpApi:
@@ -158,7 +164,7 @@ class Apis:
     def _follow_schemes(self) -> None:
         """Accept connections from members without TLS for as long as any member has an http URL."""
         server = self._server
-        tls = self._listener.member_tls
+        tls = self._listener.tls.members if self._listener.tls else None
         addresses = server.host.membership.addresses
         recorded = server.host.state.schemes
         # Ignore the addresses in the log of a node without a vote: that log may end before the present members were
@@ -212,3 +218,8 @@ class Apis:
     @cached_property
     def _diagnose(self) -> Diagnose:
         return self._page_checks(self._server)
+
+
+def _refuse_http(connection: ServerConnection) -> Http1Refusal:
+    text = "HTTP is off, since this node runs without the package h11: install that, and restart the node."
+    return Http1Refusal(connection, text, "501 Not Implemented")

@@ -24,6 +24,8 @@ from typing import Final
 from raftkv.common.protocol.endpoints import split_list
 from raftkv.common.protocol.networks import parse_networks
 from raftkv.common.rpc.sockets.connecting import connect_from
+from raftkv.common.rpc.sockets.listening import ServerSockets
+from raftkv.common.rpc.tls.server import ServerTls
 from raftkv.common.system import clock, timed_waits
 from raftkv.core.raft.stalls import WarningNote
 from raftkv.core.raft.types import Configuration
@@ -33,6 +35,7 @@ from raftkv.core.state.hooks import Hooks
 from raftkv.core.storage.interface import LogStorage
 from raftkv.server.api.listener import Listener
 from raftkv.server.api.peer_calls import PeerCalls
+from raftkv.server.api.pools import Pools
 from raftkv.server.config import NodeConfig
 from raftkv.server.node import start_and_stop
 from raftkv.server.node.apis import Apis, PageChecks
@@ -52,7 +55,7 @@ from raftkv.server.node.outbox import Outbox, connector, wall_clocks
 from raftkv.server.node.ports import own_profile
 from raftkv.server.node.replica_lock import ReplicaLock
 from raftkv.server.node.rounds import Rounds, StoppedRounds
-from raftkv.server.node.settings import core_config, lowered_buffers, service_limits, snapshot_policy
+from raftkv.server.node.settings import core_config, listener_limits, lowered_buffers, service_limits, snapshot_policy
 from raftkv.server.node.sizing.memory import memory_limit
 from raftkv.server.node.sizing.sizer import Sizer
 from raftkv.server.node.snapshot_thread import SnapshotThread
@@ -87,18 +90,18 @@ class NodeRuntime:
         self,
         config: NodeConfig,
         storage: LogStorage,
-        listener: Listener,
+        sockets: ServerSockets,
+        tls: ServerTls | None,
         fail: Fail,
         page_checks: PageChecks,
         progress: Callable[[int, int], None] = _ignore,
         mode: StartMode = DEFAULT_START,
         warn: Callable[[str], None] = log.warning,
     ) -> None:
-        """Recover the state machine from `storage`; for `progress` and `warn` see `recover`. `listener` listens already
-        (`startup.listener_for`). `fail` gets an exception that has to stop the node; `fail` should not return."""
+        """Recover the state machine from `storage`; for `progress` and `warn` see `recover`. `sockets` are bound
+        already (`startup.bind_ports`). `fail` gets an exception that has to stop the node; `fail` should not return."""
         self._config = config
         self._storage = storage
-        self._listener = listener
         self._fail = fail
         self._nonce = os.urandom(16)
         self._file_system = storage.file_system()
@@ -108,8 +111,9 @@ class NodeRuntime:
         self._build_replica()
         if mode.is_new:
             self._replica.raft.expect_no_leader(clock.now())
-        self._build_host(mode)
-        self._build_server(mode, page_checks)
+        self._build_host(mode, tls)
+        self._build_server(mode, sockets, tls and tls.with_members(self._member_addresses))
+        self._build_apis(page_checks)
         self._build_monitor()
         self._build_rounds(hooks)
 
@@ -137,7 +141,7 @@ class NodeRuntime:
             expects_history=True,
         )
 
-    def _build_host(self, mode: StartMode) -> None:
+    def _build_host(self, mode: StartMode, tls: ServerTls | None) -> None:
         config = self._config
         storage = self._storage
         replica = self._replica
@@ -148,7 +152,7 @@ class NodeRuntime:
             announce=_ignore,  # until `_build_server`
             is_placed=mode.is_placed,
             listens_apart=bool(config.listen),
-            tls=self._listener.member_tls,
+            tls=tls.members if tls else None,
             transport=config.transport,
         )
         self._disk = DiskMonitor(
@@ -161,13 +165,12 @@ class NodeRuntime:
         self.status = self._disk.status
         self._founding = Founding(config, mode, storage, replica, peers, self.status, self.lock.delegate)
         self.host: MemberHost = MemberHost(config, storage, replica, self.lock, peers, self._disk, self._founding)
-        self.member_addresses = MemberAddresses(lambda: peers.membership, self.status, mode.others)
-        self._member_hosts = MemberHosts(self.member_addresses, lambda: peers.membership, self.status, mode.others)
+        self._member_addresses = MemberAddresses(lambda: peers.membership, self.status, mode.others)
+        self._member_hosts = MemberHosts(self._member_addresses, lambda: peers.membership, self.status, mode.others)
 
-    def _build_server(self, mode: StartMode, page_checks: PageChecks) -> None:
+    def _build_server(self, mode: StartMode, sockets: ServerSockets, tls: ServerTls | None) -> None:
         config = self._config
         storage = self._storage
-        listener = self._listener
         host = self.host
         headroom = self._replica.snapshots.headroom
         incoming = IncomingSnapshot(partial(storage.begin_snapshot, at_disks_pace=True))
@@ -181,19 +184,31 @@ class NodeRuntime:
             needs_certificates=bool(config.tls_cert and config.tls_ca) and config.client_certs == "auto",
             has_caught_up=lambda: self.status().has_caught_up,
         )
+        pools = Pools(config.client_threads, len(storage.identity.members) - 1, self._fail)
         self.server = Server(
             host,
             limits,
             config.election_timeout,
-            listener.run_call,
-            listener.needs_proof,
+            pools.run_call,
+            lambda: tls is not None and tls.needs_proof,
             own_profile(config),
-            listener.pending_handshakes,
+            lambda: self.listener.pending_handshakes(),
             lambda: self._sizer.limits.fitted,
             # Spare memory counts only with the default limit: one that the operator has set may rely on swap space.
             lambda: headroom.spare_memory if limits.default_state_bytes else math.inf,
             self._strangers,
         )
+        listening = listener_limits(config, memory_limit())
+        self.listener: Listener = Listener(listening, sockets, pools, self.server, self._run_queued, tls)
+
+    def _run_queued(self) -> None:
+        self.server.proposer.flush()
+        self.lock.run_queued()
+
+    def _build_apis(self, page_checks: PageChecks) -> None:
+        config = self._config
+        storage = self._storage
+        listener = self.listener
         self._checks: ChecksThread = ChecksThread(self.server, self._replica, storage, config, self._fail)
         self._peer_calls = PeerCalls(
             self.server, config.peer_timeout, self._receiver, self._checks.respond, listener.needs_proof
@@ -219,7 +234,7 @@ class NodeRuntime:
             sizer=self._sizer,
             replica=self._replica,
             checks=self._checks,
-            listener=self._listener,
+            listener=self.listener,
             server=self.server,
             apis=self.apis,
             peers=self._peers,
@@ -248,7 +263,7 @@ class NodeRuntime:
             server=server,
             monitor=self._monitor,
             message_log=message_log,
-            run_in_background=self._listener.run_in_background,
+            run_in_background=self.listener.run_in_background,
             nonce=self._nonce,
         )
         hooks.target = Hooks(
@@ -283,11 +298,11 @@ class NodeRuntime:
         self._founding.start()
         identity = self._storage.identity
         listens_at = split_list(self._config.listen) or [identity.address or identity.members[identity.member_id]]
-        own_name = OwnName(self._replica.raft, listens_at, self._listener.hosts)
+        own_name = OwnName(self._replica.raft, listens_at, self.listener.hosts)
         parts: list[Periodic] = [self._sizer, self.apis, self._founding, self._monitor.recent, self.server]
         parts += own_name, self._member_hosts
         Ticks(
-            parts, self.server.ticker, self._storage, self._disk, self._replica, self._listener, self.lock.delegate
+            parts, self.server.ticker, self._storage, self._disk, self._replica, self.listener, self.lock.delegate
         ).start()
         self._checks.start()
         self._directory.start()
@@ -307,7 +322,7 @@ class NodeRuntime:
         `seconds` to find out."""
         caller = BlockingCaller()
         self.lock.delegate(LocalQuery(lambda _: None, caller))
-        return self._listener.responds(seconds / 2) and caller.wait(seconds / 2) is not None
+        return self.listener.responds(seconds / 2) and caller.wait(seconds / 2) is not None
 
     def stop(self, grace: float = STOP_GRACE) -> None:
         """Stop for good. Calls in flight have `grace` seconds to succeed. After that, writes that are in the log get a
@@ -322,7 +337,7 @@ class NodeRuntime:
         self.server.ticker.stop()
         self.apis.stop()
         self.server.stop()
-        self._listener.stop()
+        self.listener.stop()
         self._snapshot_thread.stop()
         self._founding.close()
         self._disk.close()

@@ -9,16 +9,17 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Collection, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
 from raftkv.common.protocol.endpoints import split_list
-from raftkv.common.rpc.connection import Http1Refusal, ServerConnection
 from raftkv.common.rpc.sockets.connecting import connect_from
+from raftkv.common.rpc.sockets.listening import ServerSockets
 from raftkv.common.rpc.tls.server import ServerTls
-from raftkv.common.system.packages import falls_back, refuse_fallbacks
+from raftkv.common.system.packages import refuse_fallbacks
+from raftkv.common.system.sockets import raise_descriptor_limit
 from raftkv.core.storage import Storage
 from raftkv.core.storage.data_directory import DataDirectory, check_owner, moved, read_identity
 from raftkv.core.storage.disk import Disk
@@ -26,7 +27,7 @@ from raftkv.core.storage.diverged import refuse_diverged
 from raftkv.core.storage.interface import Damaged, Identity
 from raftkv.core.storage.replacement import locked, was_replaced
 from raftkv.core.storage.superseded import mark_superseded, refuse_superseded
-from raftkv.server.api.listener import Listener
+from raftkv.server.api.listener import new_sockets
 from raftkv.server.config import NodeConfig
 from raftkv.server.node.apis import PageChecks
 from raftkv.server.node.founding import StartMode
@@ -126,8 +127,8 @@ def build_node(
     page_checks: PageChecks,
     progress: Callable[[int, int], None],
     warn: Callable[[str], None],
-) -> tuple[NodeRuntime, Listener, list[str]]:
-    """Return a node that has yet to be started, its listener, and warnings for its log. The last four arguments
+) -> tuple[NodeRuntime, list[str]]:
+    """Return a node that has yet to be started, and warnings for its log. The last four arguments
     are as for `NodeRuntime`. Raises ConfigError, CannotListen, StorageError or CannotJoin."""
     config = start.config
     tls = start.tls
@@ -148,72 +149,29 @@ def build_node(
     )
 
     def create(storage: Storage) -> NodeRuntime:
-        return NodeRuntime(config, storage, listener, fail, page_checks, progress, mode, warn)
+        return NodeRuntime(config, storage, sockets, tls, fail, page_checks, progress, mode, warn)
 
     with ExitStack() as undo:
-        listener = listener_for(lambda: node, config, len(place.founders or ()) - 1, fail, tls)
-        _listen(listener, config, place.address, undo)
+        # Bind first, so that no data is touched if an address is in use.
+        sockets = undo.enter_context(closing(bind_ports(config, place.address, tls)))
         storage, node = _open_or_clear(start, place, create)
         undo.pop_all()
     if start.known is None and place.joined and place.founders is not None:
         storage.notes.append("has an empty data directory, though it has run before; the leader repairs it")
     if is_set_aside and place.action is Action.FOUND:
         storage.notes.append(f"{_SET_ASIDE}: it waits for MEMBER ADD {start.id}={place.address} in the recovered one")
-    return node, listener, [*filter(None, [place.warning]), *storage.notes]
+    return node, [*filter(None, [place.warning]), *storage.notes]
 
 
-@contextmanager
-def reserved(config: NodeConfig, address: str, fail: Fail) -> Iterator[None]:
-    """Hold the ports of a node, so that no other process runs as that node meanwhile. Raises CannotListen."""
-    with ExitStack() as held:
-        _listen(listener_for(_no_node, config, 0, fail), config, address, held)
-        yield
-
-
-def _no_node() -> NodeRuntime:
-    raise AssertionError("a listener that is not started serves nothing")
-
-
-def _listen(listener: Listener, config: NodeConfig, address: str, undo: ExitStack) -> None:
-    undo.callback(listener.stop)
-    undo.callback(listener.drain, 0)
-    for endpoint, port in plan_ports(config, address):
-        (listener.listen_unix if endpoint.is_unix else listener.listen)(endpoint.address, port)
-
-
-def listener_for(
-    node: Callable[[], NodeRuntime], config: NodeConfig, peers: int, fail: Fail, tls: ServerTls | None = None
-) -> Listener:
-    """Create the listener for a node that does not exist yet. `node` is called only after the node's start.
-
-    The listener is created first, so that no data is touched if an address is in use.
-    """
-
-    def run_queued() -> None:
-        """The event loops call this when they have read all that has arrived."""
-        running = node()
-        running.server.proposer.flush()
-        running.lock.run_queued()
-
-    has_http = not falls_back("h11")
-    return Listener(
-        listener_limits(config, memory_limit()),
-        peers,
-        fail,
-        tls and tls.with_members(lambda: node().member_addresses),
-        run_queued,
-        (lambda connection: node().apis.http.begin_http1(connection)) if has_http else _refuse_http,
-        (lambda call: node().apis.http.begin_http2(call)) if has_http else None,
-        lambda call: node().server.callers.name_for_limits(call),
-        lambda: node().server.profiles.client_address(node().host.membership.me),
-        lambda: node().state.auth.enabled,
-        lambda: node().server.response_budget.spare_memory(),
-    )
-
-
-def _refuse_http(connection: ServerConnection) -> Http1Refusal:
-    text = "HTTP is off, since this node runs without the package h11: install that, and restart the node."
-    return Http1Refusal(connection, text, "501 Not Implemented")
+def bind_ports(config: NodeConfig, address: str, tls: ServerTls | None = None) -> ServerSockets:
+    """Bind the ports of a node, so that no other process can run as that node. Raises ConfigError or CannotListen."""
+    raise_descriptor_limit()
+    with ExitStack() as undo:
+        sockets = undo.enter_context(closing(new_sockets(listener_limits(config, memory_limit()), tls)))
+        for endpoint, port in plan_ports(config, address):
+            (sockets.listen_unix if endpoint.is_unix else sockets.listen)(endpoint.address, port)
+        undo.pop_all()
+    return sockets
 
 
 def check_fallbacks(config: NodeConfig, tls: ServerTls | None) -> None:

@@ -181,7 +181,7 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
         )
         with _explaining_search(start, node_log, arguments.log_level):
             place = locate(start)
-        node, server, notes = build_node(start, place, fail, page_checks, _ReplayProgress(node_log), node_log.note)
+        node, notes = build_node(start, place, fail, page_checks, _ReplayProgress(node_log), node_log.note)
     except CannotListen as error:
         is_elsewhere = getattr(error.__cause__, "errno", 0) == errno.EADDRNOTAVAIL and not config.listen
         advice = _if_elsewhere(place.address, arguments.id, known) if is_elsewhere else ""
@@ -206,9 +206,9 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
     reserve_pools()
     node_log.start(arguments.log_level, program.log_outputs)
     peers = *node.host.membership.addresses.values(), *place.others
-    warnings = [*_address_warnings(place.address, server.hosts, peers), *(tls.warnings if tls else ())]
+    warnings = [*_address_warnings(place.address, node.listener.hosts, peers), *(tls.warnings if tls else ())]
     warnings += container_warnings(config)
-    if warning := missing_tls(tls, server.open_ports):
+    if warning := missing_tls(tls, node.listener.open_ports):
         warnings.append(warning)
     for note in (*program.warnings, *map(program.reword, (*unusual(config), *warnings)), *notes):
         log.warning(note)

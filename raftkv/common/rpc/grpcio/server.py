@@ -24,10 +24,11 @@ from raftkv.common.rpc.grpcio.call import GrpcioCall
 from raftkv.common.rpc.grpcio.peers import GrpcioPeers
 from raftkv.common.rpc.headers import trailers_for
 from raftkv.common.rpc.server import SILENCE_S, RpcServer
-from raftkv.common.rpc.sockets.listening import CannotListen, bind, show_host
+from raftkv.common.rpc.sockets.listening import CannotListen, ServerSockets, bind, show_host
 from raftkv.common.rpc.sockets.ports import SHARED, Port
 from raftkv.common.rpc.tls.server import ClientAccess, ServerTls
 from raftkv.common.system import timed_waits
+from raftkv.common.system.sockets import limit_unsent
 
 T = TypeVar("T")
 
@@ -52,15 +53,22 @@ def _submit(work: Coroutine[Any, Any, T]) -> Future[T]:
     return asyncio.run_coroutine_threadsafe(work, _events)
 
 
-class GrpcioServer(RpcServer):
-    def __init__(self, *arguments: Any, http_address: str = "") -> None:
-        """The arguments are those of `RpcServer`. `http_address`: where the built-in server listens; empty: nowhere."""
-        super().__init__(*arguments)
+class GrpcioSockets(ServerSockets):
+    """grpcio can't take over a socket, so this object has grpcio's server, which binds the port itself."""
+
+    def __init__(
+        self, max_message_bytes: int, access: ClientAccess | None, http_address: str = "", max_unsent_bytes: int = 0
+    ) -> None:
+        """grpcio needs these before it binds. `http_address`: where the built-in server listens; empty: nowhere.
+        `max_unsent_bytes`, unless 0, limits what the kernel buffers for a connection."""
+        super().__init__()
+        self._max_message_bytes = max_message_bytes
+        self._access = access
         self._http_address = http_address
+        self._max_unsent_bytes = max_unsent_bytes
         self._server: grpc.aio.Server | None = None
+        self._tls: ServerTls | None = None
         self._is_started = False
-        self._calls: set[asyncio.Task[Any] | None] = set()
-        self._peers = GrpcioPeers(self.tls, self.tls.clients) if self.tls and self.tls.clients else None
 
     def listen(self, address: str, port: Port = SHARED) -> int:
         if self._http_address:
@@ -79,7 +87,7 @@ class GrpcioServer(RpcServer):
     async def _listen(self, addresses: list[str]) -> None:
         options = {
             "grpc.so_reuseport": 0,
-            "grpc.max_receive_message_length": min(self.limits.max_message_bytes, LARGEST_MESSAGE),
+            "grpc.max_receive_message_length": min(self._max_message_bytes, LARGEST_MESSAGE),
             "grpc.keepalive_time_ms": int(SILENCE_S * 1000),
             "grpc.keepalive_timeout_ms": int(SILENCE_S * 1000),
             "grpc.http2.ping_timeout_ms": int(SILENCE_S * 1000),
@@ -91,17 +99,36 @@ class GrpcioServer(RpcServer):
             "grpc.server.max_pending_requests_hard_limit": 1 << 20,
             "grpc.server_max_unrequested_time_in_server": 3600,  # seconds
         }
-        self._server = grpc.aio.server(handlers=[_Handlers(self._serve)], options=[*options.items()])
+        self._server = grpc.aio.server(options=[*options.items()])
         if any(address.startswith("[::]:") for address in addresses):  # for grpcio, this includes 0.0.0.0
             addresses = [address for address in addresses if not address.startswith("0.0.0.0:")]
         before = _open_sockets()
         for address in addresses:
-            if self.tls is not None and self.tls.clients is not None:
-                self._server.add_secure_port(address, _credentials(self.tls, self.tls.clients))
+            if self._access is not None:
+                self._server.add_secure_port(address, self._credentials(self._access))
             else:
                 self._server.add_insecure_port(address)
-        if self.limits.gate is not None:
+        if self._max_unsent_bytes:
             self._limit_send_buffers(_open_sockets() - before, {int(each.rpartition(":")[2]) for each in addresses})
+
+    def _credentials(self, access: ClientAccess) -> grpc.ServerCredentials:
+        """Return credentials that give grpcio the current TLS files. After `start`, it gets new files once they have
+        been found and checked."""
+        used = access.reloading.pem(access.ca_certs, access.pair)
+
+        def configuration() -> grpc.ServerCertificateConfiguration:
+            pair: Any = used.key, used.certificate
+            return grpc.ssl_server_certificate_configuration([pair], used.ca_certs)
+
+        def configuration_if_changed() -> Any:
+            nonlocal used
+            if self._tls is None or (current := self._tls.shared_pem()) == used:
+                return None
+            used = current
+            return configuration()
+
+        needs_certificates = access.ca_certs is not None
+        return grpc.dynamic_ssl_server_credentials(configuration(), configuration_if_changed, needs_certificates)
 
     def _limit_send_buffers(self, descriptors: set[int], ports: set[int]) -> None:
         """Set the limit on those of these sockets that listen on the ports. Accepted connections inherit it. grpcio has
@@ -109,13 +136,44 @@ class GrpcioServer(RpcServer):
         for descriptor in descriptors:
             with suppress(OSError), socket.socket(fileno=os.dup(descriptor)) as opened:
                 if opened.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN) and opened.getsockname()[1] in ports:
-                    self._limit_send_buffer(opened)
+                    limit_unsent(opened, self._max_unsent_bytes)
 
-    def start(self) -> None:
+    def start(self, handlers: grpc.GenericRpcHandler, tls: ServerTls | None) -> None:
+        """Serve calls from now on. `tls` follows the changes of the TLS files."""
         assert self._server is not None
-        super().start()
+        self._tls = tls
+        self._server.add_generic_rpc_handlers([handlers])
         _submit(self._server.start()).result()
         self._is_started = True
+
+    def go_away(self) -> None:
+        if self._server is not None and self._is_started:
+            _submit(self._server.stop(_UNTIL_CLOSE_S))
+
+    def close(self) -> None:
+        self.close_grpcio()
+        super().close()
+
+    def close_grpcio(self) -> None:
+        """Release grpcio's port, and end its connections."""
+        if self._server is not None:
+            if not self._is_started:
+                _submit(self._server.start()).result()  # grpcio releases the port only when it stops a server that runs
+            _submit(self._server.stop(_CLOSE_TIMEOUT_S)).result()
+            self._server = None
+
+
+class GrpcioServer(RpcServer):
+    def __init__(self, sockets: GrpcioSockets, *arguments: Any) -> None:
+        """The arguments are those of `RpcServer`."""
+        super().__init__(sockets, *arguments)
+        self._sockets = sockets
+        self._calls: set[asyncio.Task[Any] | None] = set()
+        self._peers = GrpcioPeers(self.tls, self.tls.clients) if self.tls and self.tls.clients else None
+
+    def start(self) -> None:
+        super().start()
+        self._sockets.start(_Handlers(self._serve), self.tls)
 
     def responds(self, seconds: float) -> bool:
         response = _submit(asyncio.sleep(0))
@@ -123,19 +181,14 @@ class GrpcioServer(RpcServer):
 
     def go_away(self) -> None:
         super().go_away()
-        if self._server is not None and self._is_started:
-            _submit(self._server.stop(_UNTIL_CLOSE_S))
+        self._sockets.go_away()
 
     def close(self) -> None:
-        if self._server is not None:
-            _submit(self._close(self._server)).result()
-            self._server = None
+        self._sockets.close_grpcio()
+        _submit(self._await_calls()).result()
         super().close()
 
-    async def _close(self, server: grpc.aio.Server) -> None:
-        if not self._is_started:
-            await server.start()  # grpcio releases the port only when it stops a server that runs
-        await server.stop(_CLOSE_TIMEOUT_S)
+    async def _await_calls(self) -> None:
         if calls := [task for task in self._calls if task is not None]:
             await asyncio.wait(calls, timeout=_CLOSE_TIMEOUT_S)
 
@@ -199,22 +252,3 @@ def _close(opened: socket.socket) -> tuple[Any, ...]:
     """Close the socket, and return its address."""
     with opened:
         return tuple(opened.getsockname())
-
-
-def _credentials(tls: ServerTls, access: ClientAccess) -> grpc.ServerCredentials:
-    """Return credentials that give grpcio the current TLS files, and new files whenever `tls` has found and checked
-    them."""
-    used = access.reloading.pem(access.ca_certs, access.pair)
-
-    def configuration() -> grpc.ServerCertificateConfiguration:
-        pair: Any = used.key, used.certificate
-        return grpc.ssl_server_certificate_configuration([pair], used.ca_certs)
-
-    def configuration_if_changed() -> Any:
-        nonlocal used
-        if (current := tls.shared_pem()) == used:
-            return None
-        used = current
-        return configuration()
-
-    return grpc.dynamic_ssl_server_credentials(configuration(), configuration_if_changed, access.ca_certs is not None)

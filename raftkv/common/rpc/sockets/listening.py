@@ -7,9 +7,10 @@ import os
 import socket
 import stat
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
-from raftkv.common.rpc.sockets.connecting import system_host
+from raftkv.common.rpc.sockets.connecting import close_after_fork, system_host
+from raftkv.common.rpc.sockets.ports import SHARED, Port
 from raftkv.common.system.sockets import AF_UNIX, FORBIDDEN_PORT, LIST_SOCKETS, TIME_WAIT, allow_rebinding, is_forbidden
 
 _BACKLOG: Final = 1024
@@ -20,6 +21,51 @@ _MAPPED: Final = "::ffff:"
 
 class CannotListen(Exception):
     """The server can't listen on an address. The text has the address, the reason and what to do."""
+
+
+class BoundSocket(NamedTuple):
+    socket: socket.socket
+    port: Port
+    path: str = ""
+    """The file of a Unix socket; empty for TCP."""
+
+    def close(self) -> None:
+        if self.path:
+            with suppress(OSError):
+                # Unlink before closing: once the socket is closed, another process may take the path.
+                os.unlink(self.path)
+        self.socket.close()
+
+
+class ServerSockets:
+    """The addresses of a server, which are bound before the server is built. Clients that connect wait until it starts.
+    The server closes the sockets; `close` is for the case that there will be none."""
+
+    def __init__(self) -> None:
+        self.bound: list[BoundSocket] = []
+        self.hosts: list[tuple[str, Port]] = []
+        """The IP addresses that are bound. A host name may have several."""
+
+    def listen(self, address: str, port: Port = SHARED) -> int:
+        """Bind one more address (`host:port`), and return its port's number. Raises CannotListen."""
+        sockets = bind(address)
+        for opened in sockets:
+            self._add(BoundSocket(opened, port))
+            self.hosts.append((show_host(opened.getsockname()), port))
+        return int(sockets[0].getsockname()[1])
+
+    def listen_unix(self, path: str, port: Port) -> None:
+        """Like `listen`, for a Unix socket."""
+        self._add(BoundSocket(bind_unix(path), port, os.path.abspath(path)))
+
+    def _add(self, bound: BoundSocket) -> None:
+        # Otherwise a process forked by a program with an embedded node would keep the address in use.
+        close_after_fork(bound.socket)
+        self.bound.append(bound)
+
+    def close(self) -> None:
+        while self.bound:
+            self.bound.pop().close()
 
 
 def bind(address: str) -> list[socket.socket]:

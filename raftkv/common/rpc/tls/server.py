@@ -13,7 +13,7 @@ import ssl
 import threading
 import time
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
@@ -161,7 +161,7 @@ class ServerTls:
         members: MemberTls | None,
         accepts_plain: bool,
         monitoring: ClientAccess | None = None,
-        known_members: Callable[[], Members | None] = lambda: None,
+        known_members: Members | None = None,
     ) -> None:
         """If `clients` is None, clients connect without TLS; if `members` is None, members do. `accepts_plain`:
         connections without TLS are accepted in any case. `monitoring` has the TLS settings of the ports for
@@ -175,7 +175,7 @@ class ServerTls:
         self._accepts_plain = accepts_plain
         self._stopping = timed_waits.event()
 
-    def with_members(self, known_members: Callable[[], Members]) -> ServerTls:
+    def with_members(self, known_members: Members) -> ServerTls:
         """Return a `ServerTls` with the same files that can also accept members by their hosts."""
         return ServerTls(self.clients, self.members, self._accepts_plain, self._monitoring, known_members)
 
@@ -281,13 +281,13 @@ class ServerTls:
     def refusal_of_member(self, claimant: Claimant, peer: Peer) -> Refusal:
         """See `MemberTls.refusal`."""
         assert self.members is not None
-        return self.members.refusal(claimant, peer, self._known_members())
+        return self.members.refusal(claimant, peer, self._known_members)
 
     def shared_pem(self) -> Pem:
         """The files for a transport that has one certificate for clients and members. A node with peers keeps the files
         that its peers accept, even if newer ones would do for clients."""
         assert self.clients is not None
-        known = self._known_members()
+        known = self._known_members
         has_peers = known is not None and len({*known.addresses()}) > 1
         side = self.members if self.members is not None and has_peers else self.clients
         return side.reloading.pem(side.trust.ca_certs, side.pair)

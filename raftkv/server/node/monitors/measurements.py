@@ -208,7 +208,7 @@ def of_clients(listener: Listener, refused: Mapping[StatusCode, int]) -> Iterato
         "raftkv_stream_requests_refused_total",
         {labels(grpc_code=go_name(code)): count for code, count in [*refused.items()]},
     )
-    yield metric("raftkv_internal_errors_total", listener.bugs)
+    yield metric("raftkv_internal_errors_total", listener.pools.bugs)
 
 
 def examine(

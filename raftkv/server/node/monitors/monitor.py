@@ -80,7 +80,7 @@ class Monitor:
             # The first leader after the start is no change.
             "etcd_server_leader_changes_seen_total": max(self.apis.metrics.leader_changes - 1, 0),
             "raftkv_operator_transfers_total": self.replica.raft.operator_transfers,
-            "raftkv_internal_errors_total": self.listener.bugs,
+            "raftkv_internal_errors_total": self.listener.pools.bugs,
             "raftkv_damaged_files_total": self.storage.damage.count,
         }
 

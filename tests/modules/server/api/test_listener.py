@@ -18,7 +18,7 @@ import grpc
 import pytest
 
 from raftkv.common.rpc import frames
-from raftkv.common.rpc.sockets.listening import CannotListen
+from raftkv.common.rpc.sockets.listening import CannotListen, ServerSockets
 from raftkv.common.rpc.stream import Stream
 from raftkv.common.system import clock
 from raftkv.core.raft.messages import AppendEntries, Request, RequestVote
@@ -26,6 +26,7 @@ from raftkv.core.raft.types import ORIGIN, Entry, EntryKind
 from raftkv.core.replica.inputs import Input, NotLeader, Write
 from raftkv.core.storage.interface import StorageError
 from raftkv.server.api.listener import Listener, ListenerLimits
+from raftkv.server.api.pools import Pools
 from raftkv.server.peers.membership import CLUSTER_HEADER, Membership
 from raftkv.server.peers.transport.conversion import request_to_wire
 from raftkv.wire import raft_pb2 as wire
@@ -40,12 +41,7 @@ WRITE = wire.ServeClientRequest(request="SET k v")
 
 
 def new_server() -> Listener:
-    return Listener(ListenerLimits(1, 1, 1, 1000, 5000), 2, lambda error: None)
-
-
-def close(server: Listener) -> None:
-    server.drain(0)
-    server.stop()
+    return Listener(ListenerLimits(1, 1, 1, 1000, 5000), ServerSockets(), Pools(1, 2, print), Mock(), lambda: None)
 
 
 def grants_vote(node: FakeNode) -> bool:
@@ -424,8 +420,8 @@ def test_exception_in_a_method_ends_the_call_and_a_failed_disk_the_node(
         code, _ = node.refusal(request="SET k v")
         assert code is grpc.StatusCode.UNKNOWN
         is_fatal = isinstance(bug, StorageError)
-        wait_until(lambda: node.bugs or node.server.bugs, "the bug is noted")
-        assert (node.bugs, node.server.bugs) == (([bug], 0) if is_fatal else ([], 1))
+        wait_until(lambda: node.bugs or node.server.pools.bugs, "the bug is noted")
+        assert (node.bugs, node.server.pools.bugs) == (([bug], 0) if is_fatal else ([], 1))
         assert ("in a handler" in caplog.text) is not is_fatal
         wait_until(lambda: node.server.calls.count == 0, "it counts no more")
         node.host.lacks_space_for = lacks_space_for  # type: ignore[method-assign]
@@ -574,11 +570,11 @@ def test_a_node_that_stops_ends_client_streams_with_unavailable() -> None:
 def test_port_in_use_is_refused() -> None:
     """with gRPC's defaults the second would get half of the calls."""
     address = f"127.0.0.1:{free_port()}"
-    first, second = new_server(), new_server()
+    first, second = ServerSockets(), ServerSockets()
     first.listen(address)
     with pytest.raises(CannotListen, match=f"cannot listen on {address}: another process uses it"):
         second.listen(address)
-    close(first)
+    first.close()
 
 
 def test_port_with_so_reuseport_is_refused() -> None:
@@ -587,7 +583,7 @@ def test_port_with_so_reuseport_is_refused() -> None:
         other.bind(("127.0.0.1", 0))
         other.listen()
         with pytest.raises(CannotListen, match="another process uses it"):
-            new_server().listen(f"127.0.0.1:{other.getsockname()[1]}")
+            ServerSockets().listen(f"127.0.0.1:{other.getsockname()[1]}")
 
 
 @pytest.mark.parametrize(
@@ -600,7 +596,7 @@ def test_port_with_so_reuseport_is_refused() -> None:
 )
 def test_unusable_address_is_explained_in_one_line(address: str, says: str, capfd: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(CannotListen) as caught:
-        new_server().listen(address)
+        ServerSockets().listen(address)
     assert address in str(caught.value)
     assert says in str(caught.value)
     assert "\n" not in str(caught.value)
@@ -610,9 +606,9 @@ def test_unusable_address_is_explained_in_one_line(address: str, says: str, capf
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1", "0.0.0.0"])
 def test_usual_addresses_are_accepted(host: str) -> None:
     port = free_port()
-    listening = new_server()
+    listening = ServerSockets()
     assert listening.listen(f"{host}:{port}") == port
-    close(listening)
+    listening.close()
 
 
 def test_stop_does_not_wait_for_a_keep_alive_stream_that_has_long_been_idle(monkeypatch):

@@ -293,7 +293,7 @@ def test_exception_on_a_stream_ends_the_stream_and_not_the_node() -> None:
         stream = PeerStream(node)
         stream.send()
         assert stream.refusal()[0] is grpc.StatusCode.UNKNOWN
-        wait_until(lambda: node.server.bugs == 1, "the bug is noted")
+        wait_until(lambda: node.server.pools.bugs == 1, "the bug is noted")
         assert not node.bugs
 
 

@@ -37,7 +37,7 @@ class SmallNode:
     def __init__(self, members, stack):
         self.address = members.addresses[1]
         self.port = int(self.address.rpartition(":")[2])
-        self._listener = members.nodes[1]._listener
+        self._listener = members.nodes[1].listener
         self._stack = stack
 
     def used(self, limit="large_request_bytes"):

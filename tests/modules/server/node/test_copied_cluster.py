@@ -22,7 +22,7 @@ from raftkv.core.storage import Storage
 from raftkv.core.storage.data_directory import read_identity
 from raftkv.server.node.founding import StartMode
 from raftkv.server.node.node import NodeRuntime
-from raftkv.server.node.startup import listener_for
+from raftkv.server.node.startup import bind_ports
 from raftkv.tools.datadir.main import main as admin
 from raftkv.tools.page_checks import page_checks
 from raftkv.wire import raft_pb2 as wire
@@ -87,8 +87,7 @@ def join_a_copy(original: Members, copy: Members, directory: Path, last_index: i
     with Client([copy.addresses[1]]) as client:
         client.add_member(2, copy.addresses[2])
     place, fail = find_place(2, None, [copy.addresses[1]]), copy.failures[2].append
-    server = listener_for(lambda: node, STEADY, 1, fail)
-    server.listen(place.address)
+    sockets = bind_ports(STEADY, place.address)
     storage = Storage(
         directory / "copy/2",
         member_id=2,
@@ -97,7 +96,7 @@ def join_a_copy(original: Members, copy: Members, directory: Path, last_index: i
         address=place.address,
         joined=place.joined,
     )
-    copy.nodes[2] = node = SlowNode(STEADY, storage, server, fail, page_checks, mode=StartMode(is_placed=True))
+    copy.nodes[2] = node = SlowNode(STEADY, storage, sockets, None, fail, page_checks, mode=StartMode(is_placed=True))
     node.last_index = last_index
     node.start()
     wait_until(lambda: node.status().applied_index == last_index, "node 2 has the original's entries")

@@ -16,7 +16,7 @@ from raftkv.core.replica.inputs import Unreachable
 from raftkv.core.storage import Storage
 from raftkv.core.storage.data_directory import read_identity
 from raftkv.server.node.node import NodeRuntime
-from raftkv.server.node.startup import listener_for
+from raftkv.server.node.startup import bind_ports
 from raftkv.tools.page_checks import page_checks
 from tests.support.long_tests import slow_test
 from tests.support.nodes import Members
@@ -76,12 +76,11 @@ def join(members: Members, id: int, directory: Path) -> None:
     """Start a node as `--join` does."""
     fail = members.failures[id].append
     place = find_place(id, read_identity(directory), members.addresses.values())
-    server = listener_for(lambda: node, members.config, len(members.addresses) - 1, fail)
-    server.listen(place.address)
+    sockets = bind_ports(members.config, place.address)
     storage = Storage(
         directory, member_id=id, members=None, cluster_id=place.cluster_id, address=place.address, joined=place.joined
     )
-    node = members.nodes[id] = NodeRuntime(members.config, storage, server, fail, page_checks)
+    node = members.nodes[id] = NodeRuntime(members.config, storage, sockets, None, fail, page_checks)
     node.start()
 
 

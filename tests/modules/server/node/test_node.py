@@ -133,7 +133,7 @@ def test_bug_in_the_background_work_of_an_etcd_call_is_logged_and_counted_and_th
     members.start()
     node = members.nodes[1]
     node.server.run_in_background(lambda: 1 / 0)  # type: ignore[arg-type, return-value]
-    wait_until(lambda: members.listeners[1].bugs == 1, "the bug is counted")
+    wait_until(lambda: members.listeners[1].pools.bugs == 1, "the bug is counted")
     assert "a call has failed" in caplog.text  # as `doctor` says
     assert "ZeroDivisionError" in caplog.text
 

@@ -9,6 +9,7 @@ from raftkv.common.rpc.connection import RpcMethod
 from raftkv.common.rpc.counting.limits import GateTicket, LargeRequestLimiter, Loan
 from raftkv.common.rpc.messages import HEAD_BYTES
 from raftkv.common.rpc.server import RpcServer
+from raftkv.common.rpc.sockets.listening import ServerSockets
 from tests.support.processes import wait_until
 
 
@@ -94,8 +95,11 @@ def test_streams_whose_receivers_hold_requests_of_mixed_sizes_all_finish():
     bugs = []
     gate = LargeRequestLimiter(1 << 20, 1 << 16, lambda: 1 << 20, lambda work: server.default_loop.submit(work))
     method = lambda _: RpcMethod(Holding, server.default_loop)  # noqa: E731
-    server = RpcServer(method, bugs.append, bugs.append, 8 << 20, 100, 100, run_queued=lambda: None, gate=gate)
-    address = f"127.0.0.1:{server.listen('127.0.0.1:0')}"
+    sockets = ServerSockets()
+    address = f"127.0.0.1:{sockets.listen('127.0.0.1:0')}"
+    server = RpcServer(
+        sockets, method, bugs.append, bugs.append, 8 << 20, 100, 100, run_queued=lambda: None, limiter=gate
+    )
     server.start()
     sizes = [[choose([0, 9, 30_000, 65_531, 65_532, 70_000, 400_000]) for _ in range(30)] for _ in range(10)]
     try:

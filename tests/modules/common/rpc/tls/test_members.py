@@ -114,7 +114,7 @@ def by_host(authority: Authority, *names: str, may_be_plain: bool = False) -> Me
 
 def knowing(members: MemberTls, *addresses: str, accepts_plain: bool = False) -> ServerTls:
     known = SimpleNamespace(addresses=lambda: addresses, refresh=lambda: None, describe=lambda: b"")
-    return ServerTls(None, members, accepts_plain).with_members(lambda: known)
+    return ServerTls(None, members, accepts_plain).with_members(known)
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ import pytest
 
 from raftkv.common.rpc.call import DISCARD
 from raftkv.common.rpc.connection import RpcMethod
-from raftkv.common.rpc.grpcio.server import GrpcioServer
+from raftkv.common.rpc.grpcio.server import GrpcioServer, GrpcioSockets
 from raftkv.common.rpc.grpcio.stream import GrpcioStream
 from raftkv.common.rpc.tls.client import ClientTls
 from raftkv.common.rpc.tls.files import Pair, PemFile
@@ -38,10 +38,11 @@ class Site:
         members = self.member(files)
         known = SimpleNamespace(addresses=lambda: addresses, refresh=lambda: None, describe=lambda: STATUS)
         clients = ClientAccess(members.pair, members.trust.ca_certs, True, print)
-        self.tls = ServerTls(clients, members, False).with_members(lambda: known)
+        self.tls = ServerTls(clients, members, False).with_members(known)
         method = RpcMethod(lambda call: self.heard.put(call.is_member) or DISCARD)
-        server = GrpcioServer(lambda _: method, print, print, 1 << 20, 10, 10, None, self.tls)
-        self.address = f"127.0.0.1:{server.listen('127.0.0.1:0')}"
+        sockets = GrpcioSockets(1 << 20, self.tls.clients)
+        self.address = f"127.0.0.1:{sockets.listen('127.0.0.1:0')}"
+        server = GrpcioServer(sockets, lambda _: method, print, print, 1 << 20, 10, 10, self.tls)
         server.start()
         self._stack.callback(server.close)
 

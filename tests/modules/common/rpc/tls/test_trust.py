@@ -13,7 +13,7 @@ from grpc.experimental.session_cache import ssl_session_cache_lru
 
 from raftkv.common.rpc import frames
 from raftkv.common.rpc.connection import RpcMethod
-from raftkv.common.rpc.grpcio.server import GrpcioServer
+from raftkv.common.rpc.grpcio.server import GrpcioServer, GrpcioSockets
 from raftkv.common.rpc.stream import Stream
 from raftkv.common.rpc.tls import recent_clients
 from raftkv.common.rpc.tls.client import ClientTls
@@ -87,8 +87,9 @@ class Site:
         return self.stack.enter_context(serving(tls=tls or self.tls)).address
 
     def serve_on_grpcio(self):
-        server = GrpcioServer(lambda _: RpcMethod(Echo), print, print, 1 << 20, 10, 10, None, self.tls)
-        address = f"127.0.0.1:{server.listen('127.0.0.1:0')}"
+        sockets = GrpcioSockets(1 << 20, self.tls.clients)
+        address = f"127.0.0.1:{sockets.listen('127.0.0.1:0')}"
+        server = GrpcioServer(sockets, lambda _: RpcMethod(Echo), print, print, 1 << 20, 10, 10, self.tls)
         server.start()
         self.stack.callback(server.close)
         return address

@@ -589,7 +589,7 @@ def test_exception_in_a_request_that_has_waited_ends_only_its_connection(
         held.carry_out(position)
     client.await_end()
     assert client.error is not None
-    assert node.server.bugs == 1
+    assert node.server.pools.bugs == 1
 
 
 def test_only_members_forward_writes_if_they_have_certificates(node: FakeNode) -> None:

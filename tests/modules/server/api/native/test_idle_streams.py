@@ -22,7 +22,7 @@ def test_silent_client_keeps_its_stream_unless_it_waits_for_a_job(new_members, w
         client._run(client._store.ask(WaitRequest(name=b"queue", token=int(waits))))
         wait_until(lambda: client._driver._readable and not client._cluster.worker.is_running, "nobody reads")
         peer = "{}:{}".format(*client._driver._readable.socket.getsockname())
-        [connection] = [each for each in [*node._listener._rpc._connections] if each.peer == peer]
+        [connection] = [each for each in [*node.listener._rpc._connections] if each.peer == peer]
         [call] = connection.http2.streams.values()
         wait_until(lambda: waits or call.receiver.is_idle, "the response counts as sent")
         for seconds in 20, 40, 60, 80:

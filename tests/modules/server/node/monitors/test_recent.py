@@ -84,7 +84,7 @@ def test_members_report_their_recent_figures_to_doctor(steady):
     steady.start()
     leader = steady.elect(1)
     assert steady.ask(leader, "SET k v").success
-    steady.listeners[1].bugs += 1
+    steady.listeners[1].pools.bugs += 1
     with Client([*steady.addresses.values()]) as client:
         assert client.transfer_leadership(2) == 2
         members = {member.id: member for member in look(client).members}

@@ -19,6 +19,7 @@ from raftkv.common.rpc import stream
 from raftkv.common.rpc.call import Call
 from raftkv.common.rpc.connection import RpcMethod
 from raftkv.common.rpc.server import RpcServer
+from raftkv.common.rpc.sockets.listening import ServerSockets
 from raftkv.common.system import clock
 from raftkv.core.raft.messages import AppendEntries, AppendEntriesReply, Reply, RequestVote, RequestVoteReply
 from raftkv.server.peers.membership import Membership
@@ -189,8 +190,11 @@ def test_first_call_reaches_a_restarted_peer(bench: Bench) -> None:
     """Or a leader that was elected before the peer started could not hand over to it."""
     bench.sender.send(VOTE)
     bench.wait_for_failures(1)
-    server = RpcServer(lambda _: RpcMethod(OtherProcess), bench.bugs.append, bench.bugs.append, 1 << 20, 1000, 1000)
-    server.listen(bench.address)
+    sockets = ServerSockets()
+    sockets.listen(bench.address)
+    server = RpcServer(
+        sockets, lambda _: RpcMethod(OtherProcess), bench.bugs.append, bench.bugs.append, 1 << 20, 1000, 1000
+    )
     server.start()
     bench.ahead = 2.0
     bench.send_until_served()

@@ -291,7 +291,7 @@ def test_call_that_is_refused_before_it_is_authorized_is_logged(members, logged,
     request = rpc.TxnRequest(success=[{"request_put": {"key": b"t/secret"}}] * 2)
     outcome_of(channel, "/etcdserverpb.KV/Txn", request.SerializeToString(), token)
     logged("refused request: txn in 't/': invalid", "user 'bob'")
-    streams = members.leader()._listener.streams
+    streams = members.leader().listener.streams
     monkeypatch.setattr(streams, "max_calls", 0)
     monkeypatch.setattr(streams, "_user_of", None)
     outcome_of(channel, "/RaftNode/ServeClientStream", b"", token)
