@@ -14,12 +14,12 @@ import pytest
 from raftkv import NotApplied, Put
 from raftkv.common.protocol.lock_keys import key_of
 from raftkv.common.protocol.operations import encode_operations
-from raftkv.server.services.leases.limit import MIN_LEASES
+from raftkv.server.services.admission.lease_limit import MIN_LEASES
 from raftkv.tools.doctor.diagnosis import diagnose
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.modules.client.real_nodes import call_lease, leases
-from tests.modules.server.services.leases.test_limit import grant
+from tests.modules.server.services.admission.test_lease_limit import grant
 from tests.support.long_tests import slow_test
 from tests.support.platforms import needs_linux
 from tests.support.processes import ROOT, free_addresses, wait_until

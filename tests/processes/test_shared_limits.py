@@ -8,7 +8,7 @@ from urllib.error import HTTPError
 import pytest
 
 from raftkv import Error, NotApplied
-from raftkv.server.services.leases.limit import MIN_LEASES
+from raftkv.server.services.admission.lease_limit import MIN_LEASES
 from raftkv.testing import RaftCluster
 from tests.support.long_tests import merge_test, slow_test, slow_variants
 from tests.support.settings import FAIRLY_STEADY

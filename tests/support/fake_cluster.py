@@ -36,9 +36,9 @@ from raftkv.common.rpc.errors import RpcError
 from raftkv.core.raft.types import EntryKind
 from raftkv.core.state.etcd.ranges import read_range
 from raftkv.core.state.machine import StateMachine
-from raftkv.server.api.native.key_lists import keys_with_prefix
 from raftkv.server.api.native.replies import reply_with_results, reply_with_values
 from raftkv.server.services.admission.limits import invalid
+from raftkv.server.services.requests.key_lists import keys_with_prefix
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 from raftkv.wire.raft_pb2 import (
     BackupReply,

@@ -23,6 +23,7 @@ from raftkv.core.state.profiles import DEFAULT_PROFILE, Profile
 from raftkv.core.state.sorting import Sorter
 from raftkv.server.config.fitted_limits import FittedLimits
 from raftkv.server.services.admission.budgets import ResponseBudget
+from raftkv.server.services.admission.lease_limit import LeaseLimit
 from raftkv.server.services.admission.limits import ServiceLimits
 from raftkv.server.services.admission.states import ServingState, State
 from raftkv.server.services.auth.callers import Callers
@@ -40,7 +41,6 @@ from raftkv.server.services.kv.service import KV
 from raftkv.server.services.kv.space import Space
 from raftkv.server.services.kv.undo import Undo
 from raftkv.server.services.leases.lessor import CHECK_INTERVAL_S
-from raftkv.server.services.leases.limit import LeaseLimit
 from raftkv.server.services.leases.service import LeaseService
 from raftkv.server.services.member_calls import member_streams
 from raftkv.server.services.membership.changes import MemberChanges

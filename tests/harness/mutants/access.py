@@ -7,7 +7,7 @@ from tests.harness.mutants.mutant import Mutant, Patch
 _GUARD = "server/api/authenticator.py"
 _AUTHORIZE = "server/services/auth/authorize.py"
 _STREAMS = "server/api/native/stream_requests.py"
-_REQUESTS = "server/api/native/requests.py"
+_REQUESTS = "server/services/requests/leader_only.py"
 _USES = "server/services/auth/permissions.py"
 _WATCHES = "server/api/etcd/checked_watch_stream.py"
 _USERS = "server/services/users/service.py"
@@ -101,7 +101,7 @@ ACCESS = [
     ),
     _mutant(
         "a write overtakes one that was checked before rights changed",
-        *("server/api/native/write_order.py", "WriteOrder.admit", "and self._open_writes:", "and False:"),
+        *("server/services/requests/write_order.py", "WriteOrder.admit", "and self._open_writes:", "and False:"),
         _TEST_GUARD,
     ),
     _mutant(
@@ -121,7 +121,7 @@ ACCESS = [
     ),
     _mutant(
         "a user can use the session of another one",
-        *("server/api/native/session_ids.py", "SessionIds.__init__", 'b"session" + user.encode()', 'b"session"'),
+        *("server/services/requests/session_ids.py", "SessionIds.__init__", 'b"session" + user.encode()', 'b"session"'),
         "tests/modules/server/api/auth/test_session_ids.py",
     ),
     _mutant(

@@ -29,8 +29,6 @@ from raftkv.server.api.authenticator import refusal_of
 from raftkv.server.api.call_meter import CallMeter
 from raftkv.server.api.native import text_form
 from raftkv.server.api.native.context import ClientContext
-from raftkv.server.api.native.key_lists import encode_with_keys
-from raftkv.server.api.native.requests import NOT_READ, NativeRequests, Reasons, Refusals
 from raftkv.server.services.admission.budgets import Reservation, size_of_list
 from raftkv.server.services.admission.limits import invalid
 from raftkv.server.services.auth.authorize import MAX_ATTEMPTS
@@ -39,6 +37,8 @@ from raftkv.server.services.auth.permissions import permissions_of_operation
 from raftkv.server.services.failures import PERMISSION_DENIED
 from raftkv.server.services.host import remaining_time
 from raftkv.server.services.observation.subjects import KINDS, UNKNOWN
+from raftkv.server.services.requests.key_lists import encode_with_keys
+from raftkv.server.services.requests.leader_only import NOT_READ, NativeRequests, Reasons, Refusals
 from raftkv.wire import raft_pb2 as wire
 
 PATH: Final = "/RaftNode/ServeClient"

@@ -10,9 +10,9 @@ from typing import Protocol
 
 from raftkv.common.rpc import StatusCode
 from raftkv.common.system import timed_waits
-from raftkv.server.api.native.large_takes import LargeTakes
 from raftkv.server.services.admission.budgets import RequestBudget
 from raftkv.server.services.host import RunInBackground
+from raftkv.server.services.requests.large_takes import LargeTakes
 from raftkv.server.services.server import Server
 
 

@@ -9,7 +9,7 @@ from raftkv.common.protocol.operations import ASK_AGAIN, DONE, FOUND, MISSING, R
 from raftkv.common.protocol.protobuf import MAX_MESSAGE_BYTES, field_head
 from raftkv.core.state.etcd.responses import LargeResponse
 from raftkv.core.state.pauses import let_others_run
-from raftkv.server.api.native.requests import Refusals
+from raftkv.server.services.requests.leader_only import Refusals
 from raftkv.wire import raft_pb2 as wire
 
 _RESULTS: Final = wire.ClientReply.RESULTS_FIELD_NUMBER << 3 | 2

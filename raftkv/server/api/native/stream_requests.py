@@ -39,7 +39,6 @@ from raftkv.core.state.store import Found
 from raftkv.server.api.authenticator import refusal_of
 from raftkv.server.api.native.client_stream import ClientStream, Encode
 from raftkv.server.api.native.context import ClientContext
-from raftkv.server.api.native.key_lists import encode_with_keys
 from raftkv.server.api.native.replies import (
     LARGE,
     measure,
@@ -48,10 +47,8 @@ from raftkv.server.api.native.replies import (
     take_large,
     with_responses,
 )
-from raftkv.server.api.native.requests import NOT_READ, NativeRequests, Refusals
 from raftkv.server.api.native.stream_meter import BATCH, GET, StreamMeter
 from raftkv.server.api.native.stream_waits import LOCKS, StreamWaits
-from raftkv.server.api.native.write_order import WriteOrder
 from raftkv.server.services.admission.budgets import MAX_UNSENT_OF_STREAM, size_of_list
 from raftkv.server.services.admission.limits import ONLY_MEMBERS, invalid
 from raftkv.server.services.auth.authorize import Authorization, serve_authorized
@@ -61,6 +58,9 @@ from raftkv.server.services.coordination.queues import bytes_to_take
 from raftkv.server.services.failures import MALFORMED, PERMISSION_DENIED, UNKNOWN_METHOD
 from raftkv.server.services.methods import Method
 from raftkv.server.services.observation.subjects import UNKNOWN, kind_of_method
+from raftkv.server.services.requests.key_lists import encode_with_keys
+from raftkv.server.services.requests.leader_only import NOT_READ, NativeRequests, Refusals
+from raftkv.server.services.requests.write_order import WriteOrder
 from raftkv.server.services.server import Server
 from raftkv.server.services.steps import run_steps
 from raftkv.wire import raft_pb2 as wire

@@ -23,7 +23,7 @@ from raftkv.common.rpc import StatusCode
 from raftkv.common.rpc.errors import RpcError, no_effect
 from raftkv.core.state.store import MAX_READ_BYTES
 from raftkv.server.peers.membership import NOT_A_MEMBER
-from raftkv.server.services.membership.rules import MemberRules
+from raftkv.server.services.admission.member_rules import MemberRules
 
 ONLY_MEMBERS: Final = no_effect(StatusCode.PERMISSION_DENIED, NOT_A_MEMBER)
 _REQUEST: Final = int(Code.REQUEST)

@@ -22,13 +22,13 @@ from raftkv.core.state.machine import StateMachine
 from raftkv.core.state.pauses import in_pieces
 from raftkv.core.state.record import ttl_of
 from raftkv.server.services import failures
+from raftkv.server.services.admission.lease_limit import LeaseLimit
 from raftkv.server.services.admission.limits import invalid
 from raftkv.server.services.auth.batches import with_digest
 from raftkv.server.services.auth.callers import Caller, Callers
 from raftkv.server.services.auth.permissions import WriteLease, permissions_of
 from raftkv.server.services.kv.service import KV
 from raftkv.server.services.leases.lessor import LeaseTable, Lessor
-from raftkv.server.services.leases.limit import LeaseLimit
 from raftkv.server.services.leases.listing import LeaseListing
 from raftkv.server.services.leases.renewals import RenewalLog
 from raftkv.server.services.methods import Respond

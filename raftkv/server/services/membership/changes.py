@@ -25,9 +25,9 @@ from raftkv.core.raft.types import EntryKind, Proposal
 from raftkv.core.replica.inputs import Applied, ConfigurationChange, NotLeader, Outcome, Refused, Unknown, Write
 from raftkv.core.state.profiles import Schemes, encode_schemes
 from raftkv.server.services import failures
+from raftkv.server.services.admission.member_rules import DEFAULT_RULES, MemberRules, strict_refusal
 from raftkv.server.services.host import BlockingCaller, Host, Slot
 from raftkv.server.services.member_calls import call_member
-from raftkv.server.services.membership.rules import DEFAULT_RULES, MemberRules, strict_refusal
 from raftkv.server.services.requests.proposer import Proposer
 from raftkv.wire import raft_pb2 as wire
 

@@ -7,7 +7,7 @@ from kombu import Connection, Exchange, Queue
 
 from raftkv import NotApplied
 from raftkv.contrib.common import close_clients
-from raftkv.server.services.leases.limit import MIN_LEASES
+from raftkv.server.services.admission.lease_limit import MIN_LEASES
 from tests.modules.contrib.celery.conftest import in_received_task
 from tests.processes.test_limits import grant_in_batch
 from tests.support.long_tests import slow_test

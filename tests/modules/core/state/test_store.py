@@ -10,7 +10,7 @@ from raftkv.core.state.machine import StateMachine
 from raftkv.core.state.operations import execute_batch
 from raftkv.core.state.record import KEY_OVERHEAD_BYTES, lease_of
 from raftkv.core.state.store import Store
-from raftkv.server.api.native.key_lists import keys_with_prefix
+from raftkv.server.services.requests.key_lists import keys_with_prefix
 from tests.support.machines import Record, record_of
 from tests.support.state_driver import (
     DONE,

@@ -21,7 +21,7 @@ from raftkv.server.config.fitted_limits import FittedLimits
 from raftkv.server.node.settings import service_limits
 from raftkv.server.node.sizing.budget_monitor import BudgetMonitor
 from raftkv.server.node.sizing.limit_fitter import LimitFitter
-from raftkv.server.services.leases.limit import LeaseLimit
+from raftkv.server.services.admission.lease_limit import LeaseLimit
 from raftkv.tools.doctor.diagnosis import diagnose
 from tests.support.compiled import plain_only
 from tests.support.memory_disk import MemoryDisk

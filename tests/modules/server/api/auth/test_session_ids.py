@@ -6,7 +6,7 @@ import pytest
 
 from raftkv import Client
 from raftkv.common.protocol.operations import Code, Operation, Status, encode_operations, session_of
-from raftkv.server.api.native.session_ids import SessionIds
+from raftkv.server.services.requests.session_ids import SessionIds
 from raftkv.wire import raft_pb2 as wire
 from tests.modules.server.api.auth.members import members_with_users, outcome_of, token_of
 

@@ -10,10 +10,10 @@ from raftkv.core.raft.types import EntryKind
 from raftkv.core.replica.inputs import Applied, LocalQuery, NotLeader, Query, Served, Write
 from raftkv.core.state.etcd.leases import LeaseRecord
 from raftkv.server.services import failures
+from raftkv.server.services.admission.lease_limit import LeaseLimit
 from raftkv.server.services.auth.callers import Callers
 from raftkv.server.services.kv.service import KV
 from raftkv.server.services.leases import lessor
-from raftkv.server.services.leases.limit import LeaseLimit
 from raftkv.server.services.leases.service import NEEDS_LOGIN, LeaseService
 from raftkv.server.services.requests.proposer import Proposer
 from raftkv.server.services.steps import run_steps

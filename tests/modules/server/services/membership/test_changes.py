@@ -15,9 +15,9 @@ from raftkv.core.replica.inputs import Applied, NotLeader, Outcome, Refused, Unk
 from raftkv.core.state.auth.auth import Auth
 from raftkv.server.peers.membership import Membership
 from raftkv.server.services import failures
+from raftkv.server.services.admission.member_rules import MemberRules
 from raftkv.server.services.membership import changes as member_changes
 from raftkv.server.services.membership.changes import MemberChanges
-from raftkv.server.services.membership.rules import MemberRules
 from raftkv.wire import raft_pb2 as wire
 from tests.support.fake_cluster import FakeCluster
 from tests.support.processes import free_port

@@ -44,7 +44,7 @@ from raftkv.core.state.machine import StateMachine
 from raftkv.core.state.record import lease_of, pack_head
 from raftkv.core.state.store import Found
 from raftkv.server.api.native.context import ClientContext
-from raftkv.server.api.native.key_lists import KeyList, find_keys
+from raftkv.server.services.admission.lease_limit import GRANT_NOTHING, UNCOUNTED_BYTES
 from raftkv.server.services.admission.oversized import find_oversized
 from raftkv.server.services.auth.authorize import Authorization
 from raftkv.server.services.auth.batches import authorize_batch, denied_keys
@@ -52,7 +52,7 @@ from raftkv.server.services.auth.callers import Caller
 from raftkv.server.services.auth.permissions import ReadKeys
 from raftkv.server.services.coordination.queues import bytes_to_take
 from raftkv.server.services.failures import NOT_STORABLE
-from raftkv.server.services.leases.limit import GRANT_NOTHING, UNCOUNTED_BYTES
+from raftkv.server.services.requests.key_lists import KeyList, find_keys
 from raftkv.wire import raft_pb2 as wire
 
 Reasons = Mapping[int, str]

@@ -6,8 +6,8 @@ from raftkv.core.raft.configuration import Add, Promote, Remove
 from raftkv.core.raft.types import Configuration, Entry, EntryKind
 from raftkv.core.state.machine import StateMachine
 from raftkv.core.state.profiles import encode_schemes
+from raftkv.server.services.admission.member_rules import MemberRules, strict_refusal
 from raftkv.server.services.failures import TOO_FEW_STARTED, UNHEALTHY
-from raftkv.server.services.membership.rules import MemberRules, strict_refusal
 from raftkv.tools.datadir.restore import read_backup
 from tests.support.snapshots import encoded
 

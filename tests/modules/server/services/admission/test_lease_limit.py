@@ -11,8 +11,8 @@ from raftkv.common.protocol.requests import ENDS_WITH_KEYS, SIGN_OF_LIFE, Reques
 from raftkv.core.state.etcd.leases import LeaseRecord, Leases
 from raftkv.server.config import NodeConfig
 from raftkv.server.node.settings import service_limits
-from raftkv.server.services.leases import limit
-from raftkv.server.services.leases.limit import MIN_LEASES, LeaseLimit
+from raftkv.server.services.admission import lease_limit as limit
+from raftkv.server.services.admission.lease_limit import MIN_LEASES, LeaseLimit
 from raftkv.wire.etcd.rpc_pb2 import LeaseGrantRequest
 from tests.modules.server.api.native.test_client_stream import Client, Held
 from tests.support.fake_host import fake_node

@@ -24,8 +24,8 @@ from raftkv.common.protocol import errors
 from raftkv.common.protocol.operations import Result, Status
 from raftkv.common.rpc import StatusCode
 from raftkv.common.rpc.errors import RpcError
-from raftkv.server.api.native.session_ids import SessionIds
 from raftkv.server.services.auth.callers import Caller
+from raftkv.server.services.requests.session_ids import SessionIds
 
 _UNCHECKED: Final = Result(Status.FAILED, errors.USER_EMPTY.number)
 """The result of a write that was not applied because authentication has been enabled since it was proposed."""
