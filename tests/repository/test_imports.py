@@ -35,7 +35,7 @@ LAYERS = {
     "server/peers": ("bootstrap", "snapshot", "transport"),
     "server/services": (
         *("coordination", "observation", "users", "leases", "watches", "kv"),
-        *("admission", "membership", "requests", "auth"),
+        *("membership", "requests", "admission", "auth"),
     ),
     "tools": ("playground", "local", "shell", "deploy", "etcd", "datadir", "daemon", "doctor", "console"),
     "tools/deploy": ("rollout", "ssh", "members", "editing", "planning", "rendering"),

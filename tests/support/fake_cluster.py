@@ -417,9 +417,7 @@ class FakeCluster:
         self.arrived.append(Arrived(member.id, decode_batch(request.batch)))
         batch = without_operations(request.batch, refused) if refused else request.batch
         results = self.driver.apply(EntryKind.BATCH, batch) if batch else []
-        return reply_with_results(
-            request.id, _invalid(refused), statuses_only=False, has_numbers=False, results=results
-        )
+        return reply_with_results(request.id, _invalid(refused), is_forwarded=False, has_numbers=False, results=results)
 
 
 # ---- what can become of a request ------------------------------------------------------------------------------------

@@ -57,6 +57,7 @@ class MemberHost:
         self.delegate = lock.delegate
         self.enqueue = lock.enqueue
         self.is_batching = lock.is_batching
+        self.run_queued = lock.run_queued
         self.lacks_space_for = replica.lacks_space_for
         self.refuses_writes = replica.refuses_writes
         self.read_under_lease = partial(replica.read_under_lease, clock=clock.now)

@@ -49,7 +49,7 @@ class HostFounding(Protocol):
 
 class Host(Protocol):
     """The member (node/host.py). All methods are safe from any thread. `ReplicaLock` implements `submit`, `delegate`,
-    `enqueue` and `is_batching`."""
+    `enqueue`, `is_batching` and `run_queued`."""
 
     @property
     def membership(self) -> Membership: ...
@@ -93,7 +93,10 @@ class Host(Protocol):
         """Pass an input to the replica, to be processed together with those that arrive at the same time."""
 
     def is_batching(self) -> bool:
-        """Whether this thread is an event loop that calls `Proposer.flush` when it has read all that has arrived."""
+        """Whether this thread is an event loop that calls `Proposer.run_round` after it has read all that arrived."""
+
+    def run_queued(self) -> None:
+        """Process the inputs that this event loop has passed to `enqueue`."""
 
     def read_under_lease(self, keys: Sequence[bytes]) -> Found | None:
         """Read under the leader's lease, without the replica's lock. None: this is not possible now, so submit a

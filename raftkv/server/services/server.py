@@ -49,6 +49,7 @@ from raftkv.server.services.observation.holders import Holders
 from raftkv.server.services.observation.schedules import Schedules
 from raftkv.server.services.observation.traffic import Traffic
 from raftkv.server.services.requests.leader_link import METHOD, LeaderLink
+from raftkv.server.services.requests.leader_only import LeaderOnly
 from raftkv.server.services.requests.proposer import Proposer
 from raftkv.server.services.ticker import Ticker
 from raftkv.server.services.users.passwords import Passwords
@@ -140,6 +141,9 @@ class Server:
             LeaseLimit(host, fitted, limits.default_state_bytes),
             election_timeout,
             pending_handshakes,
+        )
+        self.leader_only = LeaderOnly(
+            self.proposer, limits, budget, self.sorter, self.leases, self.kv.deletions.applied_batch
         )
         self.locks = Locks(
             self.kv, self.callers, self.leases, self.watches, partial(is_corrupt, machine), limits.max_name_bytes

@@ -63,25 +63,25 @@ ACCESS = [
         "a native read shows a value that was written after its user had lost the right",
         *(
             _REQUESTS,
-            "NativeRequests.read_keys",
-            "except RpcError:\n    found = NOT_READ",
+            "_may_still_read",
+            "except RpcError:\n    return False",
             "except RpcError:\n    pass",
         ),
         _TEST_GUARD,
     ),
     _mutant(
         "a read of one key under the lease shows a value that was written after its user had lost the right",
-        *(_STREAMS, "StreamRequests._respond_at_once", "caller.is_outdated", "False"),
+        *(_REQUESTS, "LeaderOnly.read_keys", "caller.is_outdated", "False"),
         _TEST_GUARD,
     ),
     _mutant(
         "a read of one key under the lease needs no right",
-        *(_STREAMS, "StreamRequests._respond_at_once", "caller.rights.may_read(key)", "True"),
+        *(_REQUESTS, "LeaderOnly.read_keys", "caller.rights.may_read(key)", "True"),
         _TEST_GUARD,
     ),
     _mutant(
         "a list shows keys that were written after its user had lost the right",
-        *(_REQUESTS, "NativeRequests.list_keys", "authorization.check()", "pass"),
+        *(_REQUESTS, "LeaderOnly.list_keys", "authorization.check()", "pass"),
         _TEST_GUARD,
     ),
     _mutant(
@@ -126,7 +126,7 @@ ACCESS = [
     ),
     _mutant(
         "a read that began without a user gets a response after users have to log in",
-        *("server/api/native/client_calls.py", "UnaryCall._reserve", "self.caller.needs_login", "False"),
+        *(_REQUESTS, "_require_no_login", "caller.needs_login", "False"),
         _TEST_GUARD,
     ),
     _mutant(

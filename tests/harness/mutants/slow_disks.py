@@ -58,7 +58,7 @@ SLOW_DISKS = [
     ),
     one_change(
         "a lock-free Range ignores that authentication has been enabled",
-        *("server/services/kv/service.py", "KV.encoded_range", "caller.is_unchecked", "False"),
+        *("server/services/kv/service.py", "KV._read_without_lock", "caller.is_unchecked", "False"),
         "tests/modules/server/api/auth/test_authenticator.py",
     ),
     one_change(

@@ -23,10 +23,11 @@ from raftkv.common.protocol.shortages import DIRECTORY_DELETED, DIRECTORY_DELETE
 from raftkv.common.rpc import StatusCode
 from raftkv.common.rpc.errors import RpcError, no_effect
 from raftkv.common.system import timed_waits
-from raftkv.core.replica.inputs import NotLeader, Query, Served, SnapshotRequest
+from raftkv.core.replica.inputs import NotLeader, Served, SnapshotRequest
 from raftkv.core.replica.saving import Save, short_reason
 from raftkv.core.storage.interface import SnapshotReader, StorageError
-from raftkv.server.services.host import BlockingCaller, Host
+from raftkv.server.services.host import BlockingCaller
+from raftkv.server.services.requests.proposer import Proposer
 from raftkv.wire import raft_pb2 as wire
 
 MAX_BACKUPS: Final = 2
@@ -38,9 +39,10 @@ _KEEPALIVE: Final = 1.0
 
 
 class Backups:
-    def __init__(self, host: Host, timeout: float) -> None:
+    def __init__(self, proposer: Proposer, timeout: float) -> None:
         """`timeout`: seconds that a quorum may take to confirm that this member leads."""
-        self._host = host
+        self._proposer = proposer
+        self._host = proposer.host
         self._timeout = timeout
         self._free = threading.BoundedSemaphore(MAX_BACKUPS)
 
@@ -94,7 +96,7 @@ class Backups:
     def _read_applied_index(self) -> int:
         """The applied index, by a linearizable read."""
         caller = BlockingCaller()
-        self._host.submit(Query(lambda machine: machine.applied_index, caller))
+        self._proposer.linearize(lambda machine: machine.applied_index, lambda: caller)
         outcome = caller.wait(self._timeout)
         if outcome is None:
             raise RpcError(StatusCode.UNAVAILABLE, "no response from a quorum in time")

@@ -1,6 +1,5 @@
 """Decodes the request of the RPC ServeClient, and encodes its response. The call is served like a stream with one
-request. In addition, the server does two things that the client of a stream does itself: it fails the whole request if
-a part is refused, and repeats the request if rights have changed.
+request, except that it fails as a whole if a part is refused, and is repeated here if rights have changed.
 
 A request is checked completely before it has any effect. So INVALID_ARGUMENT, RESOURCE_EXHAUSTED, FAILED_PRECONDITION,
 and success=false on a member that does not lead, all mean that nothing has changed. Once a write has been proposed, the
@@ -12,12 +11,10 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Sequence
-from functools import partial
-from typing import Any, Final, NoReturn
+from typing import Any, Final
 
 from raftkv.common.protocol import errors
-from raftkv.common.protocol.errors import ERRORS
-from raftkv.common.protocol.operations import Operation, Result, Status, encode_operations, session_of
+from raftkv.common.protocol.operations import Operation, Result
 from raftkv.common.rpc import StatusCode
 from raftkv.common.rpc.call import Call, fail_call
 from raftkv.common.rpc.errors import RpcError
@@ -29,20 +26,19 @@ from raftkv.server.api.authenticator import refusal_of
 from raftkv.server.api.call_meter import CallMeter
 from raftkv.server.api.native import text_form
 from raftkv.server.api.native.context import ClientContext
+from raftkv.server.api.native.replies import encode_with_keys
 from raftkv.server.services.admission.budgets import Reservation, size_of_list
 from raftkv.server.services.admission.limits import invalid
 from raftkv.server.services.auth.authorize import MAX_ATTEMPTS
 from raftkv.server.services.auth.callers import Caller
-from raftkv.server.services.auth.permissions import permissions_of_operation
-from raftkv.server.services.failures import PERMISSION_DENIED
 from raftkv.server.services.host import remaining_time
 from raftkv.server.services.observation.subjects import KINDS, UNKNOWN
-from raftkv.server.services.requests.key_lists import encode_with_keys
-from raftkv.server.services.requests.leader_only import NOT_READ, NativeRequests, Reasons, Refusals
+from raftkv.server.services.requests.checks import Refusals
+from raftkv.server.services.requests.leader_only import Failure
+from raftkv.server.services.requests.write_order import SingleWrite
 from raftkv.wire import raft_pb2 as wire
 
 PATH: Final = "/RaftNode/ServeClient"
-_FAILED: Final = Status.FAILED  # a constant, because reading a member of an Enum calls a function
 _ONE_FIELD: Final = (
     "a request has exactly one of the fields request, batch, get and keys; request and batch are not empty"
 )
@@ -50,14 +46,20 @@ _WRITE_UNKNOWN: Final = "whether the write was or will be applied is unknown"
 _NO_REQUEST: Final = wire.ServeClientRequest()
 
 Encode = Callable[[Any], wire.ServeClientReply | bytes]
-"""Creates the response from the result of a write or a read. May raise RpcError."""
+"""Creates the response from the result of a read. May raise RpcError."""
 
 
-class UnaryCall(NativeRequests):
-    """One call of ServeClient. Its only request has the id 0."""
+class UnaryCall:
+    """One call of ServeClient (a `Requester`). Its only request has the id 0."""
+
+    is_single = True
+    order = SingleWrite()
 
     def __init__(self, context: ClientContext, call: Call, caller: Caller, request: wire.ServeClientRequest) -> None:
-        super().__init__(context, call.account, caller)
+        self.context = context
+        self.caller = caller
+        self.account = call.account
+        self._service = context.server.leader_only
         self._call = call
         self._request = request
         self._attempts = 0
@@ -83,7 +85,7 @@ class UnaryCall(NativeRequests):
             if bool(request.request) + bool(request.batch) + request.HasField("get") + request.HasField("keys") != 1:
                 raise invalid(_ONE_FIELD)
             if request.batch:
-                self._serve_batch(request.batch)
+                self._write(request.batch)
             elif request.HasField("get"):
                 self._get(request.get, lambda value: self._success(values=[] if value is None else [value]))
             elif request.HasField("keys"):
@@ -91,24 +93,18 @@ class UnaryCall(NativeRequests):
             else:
                 self._serve_text(request.request)
         except RpcError as error:
-            self._respond(error)
+            self.fail(0, error)
         if self.is_waiting() and remaining_time(self._call) is None:
             self.context.expire_later(self)
 
-    def refuse(self, denied: Reasons, invalid: Reasons, outdated: Reasons) -> NoReturn:
-        reason = next(iter((denied or invalid or outdated).values()))
-        if denied:
-            raise PERMISSION_DENIED.new(denial=reason)
-        raise RpcError(StatusCode.INVALID_ARGUMENT if invalid else StatusCode.FAILED_PRECONDITION, reason)
+    def _write(self, batch: bytes) -> None:
+        def respond(batch: bytes, _: Refusals, results: Sequence[Result]) -> None:
+            self._meter.note_batch(batch, results)
+            self._respond(self._with_results(results))
 
-    def refuse_excess(self, excess: Refusals, others: Refusals) -> NoReturn:
-        raise next(iter(excess.values()))
-
-    def _serve_batch(self, batch: bytes) -> None:
         self._meter.kind = "batch"
-        if not self.caller.is_unchecked and session_of(batch):  # only streams decrypt ids (session_ids.py)
-            raise invalid("while authentication is on, only ServeClientStream takes the writes of a session")
-        self._write(self.check_batch(batch)[0], self._with_results)
+        self._in_doubt = _WRITE_UNKNOWN
+        self._service.write(self, 0, batch, respond)
 
     def _serve_text(self, text: str) -> None:
         word, _, rest = text.partition(" ")
@@ -125,51 +121,30 @@ class UnaryCall(NativeRequests):
             case "KEYS":
                 self._list(rest.encode(), lambda keys: self._success(text_form.show_keys(keys)))
             case _:
-                operation = text_form.parse_write(text)
-                self._meter.kind = KINDS[operation.code]
-                self._meter.key = operation.key
-                self.caller.require(permissions_of_operation(operation))
-                self.context.limits.check_operation(operation)
-                # A text write that would fail for lack of space need not be proposed. A batch must be: it may belong to
-                # a session, and all members store the results of a session's writes, even refusals.
-                if self.context.host.lacks_space_for(operation):
-                    raise text_form.no_space(self.context.server.space.why_full())
-                batch = encode_operations([operation], 0, 0)
-                self._write(batch, partial(self._with_text_result, operation), text)
+                self._write_text(text_form.parse_write(text), text)
 
-    def _with_text_result(self, operation: Operation, results: Sequence[Result]) -> wire.ServeClientReply:
-        [result] = self.context.server.space.explain(results)
-        return self._success(text_form.show_result(operation, result))
+    def _write_text(self, operation: Operation, text: str) -> None:
+        space = self.context.server.space
 
-    def _write(self, batch: bytes, encode: Encode, text: str = "") -> None:
-        def respond(results: Sequence[Result]) -> None:
-            # UNAUTHENTICATED means that nothing has been done, so all writes must have failed. A batch may fail in
-            # part: revoking a lease deletes its keys, and fails if these have changed since the check of the rights.
-            have_all_failed = results[0].status is _FAILED and results.count(results[0]) == len(results)
-            error = ERRORS[results[0].value] if have_all_failed else None
-            if error is errors.OLD_AUTH_REVISION:
-                self._repeat()
-            elif error is errors.USER_EMPTY:
-                raise errors.USER_EMPTY.new(StatusCode.UNAUTHENTICATED)
-            else:
-                self.context.server.kv.deletions.applied_batch(self.caller, batch, results)
-                self._meter.note_batch(batch, results)
-                self._respond(encode(results))
+        def respond(batch: bytes, results: Sequence[Result]) -> None:
+            self._meter.note_batch(batch, results)
+            [result] = space.explain(results)
+            self._respond(self._success(text_form.show_result(operation, result)))
 
+        self._meter.kind = KINDS[operation.code]
+        self._meter.key = operation.key
         self._in_doubt = _WRITE_UNKNOWN
-        self.propose(0, batch, self.caller.revision, respond, text)
+        if not self._service.write_text(self, operation, text, respond):
+            raise text_form.no_space(space.why_full())
 
     def _get(self, key: bytes, encode: Encode) -> None:
         def respond(_: Refusals, found: Found) -> None:
-            if found is NOT_READ:
-                self._repeat()
-            else:
-                self._reserve(found.size)
-                self._respond(encode(found.values()[0]))
+            self._reserve(found.size)
+            self._respond(encode(found.values()[0]))
 
         self._meter.kind = "get"
         self._meter.key = key
-        self.read_keys(0, [key], 0, respond)
+        self._service.read_keys(self, 0, [key], 0, respond)
 
     def _list(self, prefix: bytes, encode: Encode) -> None:
         def respond(keys: Sequence[bytes]) -> None:
@@ -178,14 +153,7 @@ class UnaryCall(NativeRequests):
 
         self._meter.kind = "keys"
         self._meter.key = prefix
-        self.list_keys(0, prefix, respond)
-
-    def _repeat(self) -> None:
-        """Serve the request again. Rights have changed since it was checked, and it has had no effect."""
-        if self.caller.is_unchecked or self._attempts == MAX_ATTEMPTS:
-            raise errors.OLD_AUTH_REVISION.new(StatusCode.UNAUTHENTICATED)
-        if self.is_waiting():
-            self.serve()
+        self._service.list_keys(self, 0, prefix, respond, self.context.run_long)
 
     # ---- the response ------------------------------------------------------------------------------------------------
 
@@ -198,15 +166,18 @@ class UnaryCall(NativeRequests):
                 RpcError(StatusCode.DEADLINE_EXCEEDED, f"no response from a quorum in time; {self._in_doubt}")
             )
 
-    def fail(self, id: int, cause: RpcError | NotLeader | Unknown, is_write: bool) -> None:
-        if isinstance(cause, Unknown):
-            cause = RpcError(StatusCode.UNAVAILABLE, f"{cause.reason}; {self._in_doubt}")
-        self._respond(self._redirect(cause.leader_id) if isinstance(cause, NotLeader) else cause)
+    def fail(self, id: int, cause: Failure, is_write: bool = False) -> None:
+        if isinstance(cause, NotLeader):
+            self._respond(self._redirect(cause.leader_id))
+        elif isinstance(cause, Unknown):
+            self._respond(RpcError(StatusCode.UNAVAILABLE, f"{cause.reason}; {self._in_doubt}"))
+        elif cause.kind is not errors.OLD_AUTH_REVISION or self.caller.is_unchecked or self._attempts == MAX_ATTEMPTS:
+            self._respond(cause)
+        elif self.is_waiting():
+            self.serve()  # rights have changed since the request was checked, and it has had no effect
 
     def _reserve(self, size: int) -> None:
         """Reserve `size` bytes for the response to a read, before its values are copied."""
-        if self.caller.needs_login:
-            raise errors.USER_EMPTY.new(StatusCode.UNAUTHENTICATED)
         if size:
             self.context.response_budget.reserve(size, self.account)
             Reservation(self._call, size).hold(self.context.response_budget)

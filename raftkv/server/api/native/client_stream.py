@@ -175,7 +175,7 @@ class ClientStream:
             self._context.response_budget.release(size, self.account)
         if is_due:
             self._context.run_in_background(self._catch_up)
-        else:
+        elif self._is_closed or self._has_client_finished:  # saves a call for each response
             self._end_if_done()
 
     # ---- the end -----------------------------------------------------------------------------------------------------
@@ -212,8 +212,7 @@ class ClientStream:
             self._context.response_budget.release(size, self.account)
         self._context.response_budget.forget(self)
 
-    # ---- as a ResponseHolder (services/admission/budgets.py)
-    # ---------------------------------------------------------------------
+    # ---- as a ResponseHolder (services/admission/budgets.py) ---------------------------------------------------------
 
     def unsent(self) -> tuple[int, float]:
         with self._lock:

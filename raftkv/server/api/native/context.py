@@ -10,9 +10,7 @@ from typing import Protocol
 
 from raftkv.common.rpc import StatusCode
 from raftkv.common.system import timed_waits
-from raftkv.server.services.admission.budgets import RequestBudget
 from raftkv.server.services.host import RunInBackground
-from raftkv.server.services.requests.large_takes import LargeTakes
 from raftkv.server.services.server import Server
 
 
@@ -32,13 +30,12 @@ class ClientContext:
         faster, and would keep the interpreter's lock from the heartbeats."""
         self.server = server
         self.host = server.host
-        self.limits = limits = server.limits
-        share = max(int(limits.max_waiting_bytes * limits.share_per_address), limits.max_batch_bytes)
-        self.requests = RequestBudget(limits.max_waiting_bytes, share)
+        self.limits = server.limits
+        self.requests = server.leader_only.budget
         self.response_budget = server.response_budget
         self.run_in_background = run_in_background
         self.run_long = run_long
-        self.large_takes = LargeTakes()
+        self.large_takes = server.leader_only.large_takes
         self.refused: Counter[StatusCode] = Counter()
         """How many requests in streams were refused, by status. If two threads count at once, one count may be lost,
         which does no harm."""

@@ -1,4 +1,4 @@
-"""Encodes the replies of the RPC ServeClientStream."""
+"""Encodes the replies of the RPC ServeClientStream, and lists of keys."""
 
 from __future__ import annotations
 
@@ -9,11 +9,12 @@ from raftkv.common.protocol.operations import ASK_AGAIN, DONE, FOUND, MISSING, R
 from raftkv.common.protocol.protobuf import MAX_MESSAGE_BYTES, field_head
 from raftkv.core.state.etcd.responses import LargeResponse
 from raftkv.core.state.pauses import let_others_run
-from raftkv.server.services.requests.leader_only import Refusals
+from raftkv.server.services.requests.checks import Refusals
 from raftkv.wire import raft_pb2 as wire
 
 _RESULTS: Final = wire.ClientReply.RESULTS_FIELD_NUMBER << 3 | 2
 _RESPONSE: Final = wire.OperationResult.RESPONSE_FIELD_NUMBER << 3 | 2
+_KEYS_PER_PIECE: Final = 2000
 LARGE: Final = b"\0"
 """Stands for a `LargeResponse` in a reply. No message is encoded like this."""
 _MAX_RESPONSES_BYTES: Final = MAX_MESSAGE_BYTES - (64 << 20)
@@ -64,7 +65,7 @@ def with_responses(large: list[LargeResponse], reply: wire.ClientReply) -> Itera
 
 
 def reply_with_results(
-    id: int, refused: Refusals, statuses_only: bool, has_numbers: bool, results: Sequence[Result]
+    id: int, refused: Refusals, is_forwarded: bool, has_numbers: bool, results: Sequence[Result]
 ) -> wire.ClientReply:
     if not (refused or has_numbers) and results.count(DONE) == len(results):
         return wire.ClientReply(id=id, statuses=bytes(len(results)))  # the usual case; Status.DONE is 0
@@ -77,7 +78,7 @@ def reply_with_results(
     reply.statuses = bytes(statuses)
     if session := max([result.value for result in results], default=0):
         reply.session = session
-    if (session or has_numbers) and not statuses_only:
+    if (session or has_numbers) and not is_forwarded:
         # A result's value may be a revision or an error number instead of a session's id, so send the value of each
         # result.
         add = reply.results.add  # five times as fast as creating each message first
@@ -113,3 +114,10 @@ def reply_with_values(id: int, count: int, values: Sequence[bytes | None], refus
 def _add_refusals(reply: wire.ClientReply, refused: Refusals) -> None:
     reply.refused.extend([error.details for error in refused.values()])
     reply.refusal_codes.extend([error.status for error in refused.values()])
+
+
+def encode_with_keys(keys: Sequence[bytes], reply: wire.ClientReply | wire.ServeClientReply) -> Iterator[bytes]:
+    """Encode the reply with the keys as its field `values`, in pieces."""
+    yield reply.SerializeToString()
+    for begin in range(0, len(keys), _KEYS_PER_PIECE):
+        yield type(reply)(values=keys[begin : begin + _KEYS_PER_PIECE]).SerializeToString()

@@ -51,7 +51,7 @@ class NativeApi:
         self._authenticator = authenticator
         self._listener = listener
         self._cluster = cluster = ClusterCalls(server, reachability)
-        self._backups = Backups(server.host, server.limits.call_timeout)
+        self._backups = Backups(server.proposer, server.limits.call_timeout)
         self._backup_count = listener.count_transfers()
 
         methods = listener.methods

@@ -69,7 +69,7 @@ class StreamMeter:
             note_renewals(caller, self.client, [message.ID])
 
     def end_get(self, id: int) -> None:
-        """A shortcut for `end`, after a read of one key that has waited for nothing."""
+        """A shortcut for `end`, after a successful read of one key."""
         if (pending := self.pending.pop(id, None)) is None:
             return
         traffic = self._traffic

@@ -1,6 +1,6 @@
 """Decodes the requests of the RPC ServeClientStream, and responds to each.
 
-write_order.py keeps the writes in order, and replies.py encodes the responses.
+The services carry out the requests (services/requests/), and replies.py encodes the responses.
 
 The code of a response is a gRPC status. These codes mean that a write has not been done: INVALID_ARGUMENT,
 RESOURCE_EXHAUSTED, FAILED_PRECONDITION, PERMISSION_DENIED and UNAUTHENTICATED. FAILED_PRECONDITION means that this
@@ -41,6 +41,7 @@ from raftkv.server.api.native.client_stream import ClientStream, Encode
 from raftkv.server.api.native.context import ClientContext
 from raftkv.server.api.native.replies import (
     LARGE,
+    encode_with_keys,
     measure,
     reply_with_results,
     reply_with_values,
@@ -54,12 +55,11 @@ from raftkv.server.services.admission.limits import ONLY_MEMBERS, invalid
 from raftkv.server.services.auth.authorize import Authorization, serve_authorized
 from raftkv.server.services.auth.callers import Caller, denied
 from raftkv.server.services.auth.permissions import permissions_of
-from raftkv.server.services.coordination.queues import bytes_to_take
 from raftkv.server.services.failures import MALFORMED, PERMISSION_DENIED, UNKNOWN_METHOD
 from raftkv.server.services.methods import Method
 from raftkv.server.services.observation.subjects import UNKNOWN, kind_of_method
-from raftkv.server.services.requests.key_lists import encode_with_keys
-from raftkv.server.services.requests.leader_only import NOT_READ, NativeRequests, Refusals
+from raftkv.server.services.requests.checks import Refusals
+from raftkv.server.services.requests.leader_only import NOT_READ, Failure, Wanted
 from raftkv.server.services.requests.write_order import WriteOrder
 from raftkv.server.services.server import Server
 from raftkv.server.services.steps import run_steps
@@ -69,6 +69,11 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 _RETURN_NUMBERS: Final = codes_where(lambda row: row.returns is Returns.NUMBER)
 _REQUEST: Final = int(Code.REQUEST)
 _ONE_FOUND, _ONE_MISSING = bytes([FOUND]), bytes([MISSING])
+_WANTED: Final[Mapping[int, Wanted]] = {
+    wire.VALUES_TOGETHER: "values together",
+    wire.EXISTENCE: "existence",
+    wire.TIMES_TO_LIVE: "times to live",
+}
 _SMALL_BATCH_BYTES: Final = 4096
 """The reply to a forwarded batch of at most this size is delayed until the next tick, unless it has a refusal. The
 follower needs the reply only for its flow control (services/requests/leader_link.py). An immediate reply would wake a
@@ -106,23 +111,29 @@ _CHANGES: Final = ("LeaseGrant", "LeaseKeepAlive", "RenewLeases", "Wait")
 refusal would wrongly say that nothing has been done."""
 
 
-class StreamRequests(NativeRequests):
+class StreamRequests:
+    """The requests of one stream (a `Requester`)."""
+
+    is_single = False
+
     def __init__(
         self, context: ClientContext, call: Call, caller: Caller, status: Callable[[], wire.StatusReply]
     ) -> None:
-        super().__init__(context, call.account, caller)
-        self._stream_id = id(self)
+        self.context = context
+        self.caller = caller
+        self.account = call.account
+        self.order = WriteOrder(caller)
         self._status = status
         self._call = call
         self._server = context.server
-        self._order = WriteOrder(caller)
+        self._service = context.server.leader_only
         self._waits: StreamWaits | None = None
         self._meter = StreamMeter(context.server, call, caller) if call.account.is_limited else None
         """None for a member's stream, since that member has already counted the requests that it forwards."""
         self.stream = ClientStream(context, call, self._take, self._meter.client if self._meter else None)
 
     def is_waiting(self) -> bool:
-        return not (self._order.is_broken or self.stream.is_over)
+        return not (self.order.is_broken or self.stream.is_over)
 
     def _take(self, data: bytes) -> None:
         request = wire.ClientRequest()
@@ -137,30 +148,29 @@ class StreamRequests(NativeRequests):
         batch = request.batch
         keys = request.get
         has_prefix = request.HasField("keys")
+        is_forwarded = request.statuses_only  # another member has checked the batch, and needs only the statuses
         if self._meter is not None:
             kind = BATCH if batch else GET if keys else "keys" if has_prefix else _KINDS.get(request.call, UNKNOWN)
             self._meter.pending[request.id] = time.monotonic(), kind, batch or keys or [request.keys]
         try:
             if not self.caller.is_unchecked:
                 self.caller = self.caller.renewed()
-                is_of_member = request.statuses_only or request.read_index or request.keep_alive or request.time_to_live
+                is_of_member = is_forwarded or request.read_index or request.keep_alive or request.time_to_live
                 if is_of_member and not self.caller.is_member:
                     raise denied(PERMISSION_DENIED)
             # To save time, the usual requests are not checked for the fields that only other requests have.
             if bool(batch) + bool(keys) + has_prefix > 1:
                 raise invalid(_ONE_FIELD)
-            if batch and self.context.large_takes.is_full and self._takes_large_jobs(request):
+            if batch and self.context.large_takes.is_full and self._service.takes_large_jobs(batch, is_forwarded):
                 self.stream.postpone(data)
             elif batch:
-                self._write(request, batch)
-            elif len(keys) == 1 and not request.read and self._respond_at_once(request.id, keys[0]):
-                if self._meter is not None:
-                    self._meter.end_get(request.id)
+                self._write(request, batch, is_forwarded)
             elif keys:
                 respond = partial(self._respond_with_keys, request.id, len(keys))
-                self.read_keys(request.id, keys, len(data), respond, request.read)
+                self._service.read_keys(self, request.id, keys, len(data), respond, _WANTED.get(request.read, "values"))
             elif has_prefix:
-                self.list_keys(request.id, request.keys, partial(self._respond_with_list, request.id))
+                send_list = partial(self._respond_with_list, request.id)
+                self._service.list_keys(self, request.id, request.keys, send_list, self.context.run_long)
             elif request.read_index or request.keep_alive or request.time_to_live:
                 self._serve_member(request)
             elif request.call == PING:
@@ -182,68 +192,40 @@ class StreamRequests(NativeRequests):
         is_refused = has_too_many_fields(request_type.DESCRIPTOR, data, limits.max_fields)
         return invalid(limits.too_many_fields) if is_refused else None
 
-    def fail(self, id: int, cause: RpcError | NotLeader | Unknown, is_write: bool = False) -> None:
-        if is_write:
-            self._order.is_broken = True
-        if isinstance(cause, Unknown):
-            cause = RpcError(StatusCode.UNAVAILABLE, cause.reason)
-        error = _NOT_LEADER if isinstance(cause, NotLeader) else refusal_of(PATH, cause)
-        self.context.refused[error.code] += 1
-        limit = self.context.limits.max_batch_operations if error.code is StatusCode.INVALID_ARGUMENT else 0
-        self._respond(wire.ClientReply(id=id, code=error.status, details=error.details, number=limit))
-
-    def _respond(
-        self, reply: wire.ClientReply, reserved: int = 0, encode: Encode | None = None, may_wait: bool = False
-    ) -> None:
-        if self._meter is not None:
-            self._meter.end(reply, self.caller)
-        self.stream.respond(reply, reserved, encode, may_wait)
-
     # ---- writes and reads of keys ------------------------------------------------------------------------------------
 
-    def _takes_large_jobs(self, request: wire.ClientRequest) -> bool:
-        batch = request.batch
-        self.context.limits.check_batch(batch, request.statuses_only)  # raises if it can't be decoded
-        return bytes_to_take(self._server.host.state.jobs, batch) > 0
-
-    def _write(self, request: wire.ClientRequest, batch: bytes) -> None:
-        id = request.id
-        caller = self.caller
-        is_forwarded = request.statuses_only  # another member has checked the batch, and needs only the statuses
+    def _write(self, request: wire.ClientRequest, batch: bytes, is_forwarded: bool) -> None:
         if is_forwarded:
             self._require_member()
-        revision = request.auth_revision if is_forwarded else caller.revision
-        batch, opens_session = self._order.admit(batch, caller)
-        batch, refused = self.check_batch(batch, is_forwarded)
+        waits = self._stream_waits() if has_any(codes_of(batch), LOCKS) else None
+        respond = partial(self._respond_to_write, request.id, is_forwarded, waits)
+        self._service.write(self, request.id, batch, respond, request.auth_revision if is_forwarded else None)
+
+    def _respond_to_write(
+        self,
+        id: int,
+        is_forwarded: bool,
+        waits: StreamWaits | None,
+        batch: bytes,
+        refused: Refusals,
+        results: Sequence[Result],
+    ) -> None:
+        if batch and self._waits is not None:
+            # Do this first: a released lock stays unused until its next waiter is woken.
+            self._server.waits.follow(self._server.host.state)
+        if waits is not None:
+            waits.applied(batch, results)
+        if not is_forwarded:
+            results = self._server.space.explain(results)
         codes = codes_of(batch)
         has_numbers = has_any(codes, _RETURN_NUMBERS)
         has_requests = _REQUEST in codes and not is_forwarded
-        waits = self._stream_waits() if has_any(codes, LOCKS) else None
-        may_wait = is_forwarded and not refused and len(batch) <= _SMALL_BATCH_BYTES
-
-        def finish(results: Sequence[Result]) -> None:
-            if batch and self._waits is not None:
-                # Do this first: a released lock stays unused until its next waiter is woken.
-                self._server.waits.follow(self._server.host.state)
-            if waits is not None:
-                waits.applied(batch, results)
-            if has_requests:
-                self._server.kv.deletions.applied_batch(caller, batch, results)
-            results = self._order.end(results, revision, opens_session)
-            if not is_forwarded:
-                results = self._server.space.explain(results)
-            if has_requests and any(isinstance(result.response, LargeResponse) for result in results):
-                reply_of = partial(reply_with_results, id, refused, is_forwarded, has_numbers)
-                self.context.run_long(partial(self._respond_to_large_writes, [*results], reply_of))
-            else:
-                reply = reply_with_results(id, refused, is_forwarded, has_numbers, results)
-                self._respond(reply, may_wait=may_wait)
-
-        self._order.begin()
-        if batch:
-            self.propose(id, batch, revision, finish)
+        if has_requests and any(isinstance(result.response, LargeResponse) for result in results):
+            reply_of = partial(reply_with_results, id, refused, is_forwarded, has_numbers)
+            self.context.run_long(partial(self._respond_to_large_writes, [*results], reply_of))
         else:
-            finish([])
+            may_wait = is_forwarded and not refused and len(batch) <= _SMALL_BATCH_BYTES
+            self._respond(reply_with_results(id, refused, is_forwarded, has_numbers, results), may_wait=may_wait)
 
     def _respond_to_large_writes(
         self, results: list[Result], reply_of: Callable[[list[Result]], wire.ClientReply]
@@ -258,23 +240,16 @@ class StreamRequests(NativeRequests):
         else:
             respond()
 
-    def _respond_at_once(self, id: int, key: bytes) -> bool:
-        """A shortcut for `read_keys`, for the `get` of a blocking client. Returns False, and has done nothing, if the
-        read is refused, or needs a second check of rights, a quorum or the response budget."""
-        caller = self.caller
-        is_allowed = caller.is_unchecked or caller.rights.may_read(key)
-        if not (is_allowed and 0 < len(key) <= self.context.limits.max_batch_bytes):
-            return False
-        found = self.context.host.read_under_lease([key])
-        if found is None or caller.is_outdated or not self._call.takes(found.size):
-            return False
-        if (record := found.records[0]) is None:
-            self.stream.respond(wire.ClientReply(id=id, found=_ONE_MISSING))
-        else:
-            self.stream.respond(wire.ClientReply(id=id, found=_ONE_FOUND, values=[value_of(record)]))
-        return True
-
     def _respond_with_keys(self, id: int, count: int, refused: Refusals, found: Found) -> None:
+        if count == 1 and self._call.takes(found.size) and found.records:
+            # A faster way to the same response, for the `get` of a blocking client.
+            if (record := found.records[0]) is None:
+                self.stream.respond(wire.ClientReply(id=id, found=_ONE_MISSING))
+            else:
+                self.stream.respond(wire.ClientReply(id=id, found=_ONE_FOUND, values=[value_of(record)]))
+            if self._meter is not None:
+                self._meter.end_get(id)
+            return
         # A cut response makes `get_many` read the keys again in steps, so cut only if memory is short.
         max_bytes = self.context.limits.max_read_bytes
         if found.size > max_bytes and found.size * _MEMORY_PER_BYTE > self.context.response_budget.largest_response:
@@ -372,3 +347,22 @@ class StreamRequests(NativeRequests):
         measure(response)
         reply = wire.ClientReply(id=id, results=[wire.OperationResult(response=LARGE)])
         self._respond(reply, response.size, partial(with_responses, [response]))
+
+    # ---- responses ---------------------------------------------------------------------------------------------------
+
+    def fail(self, id: int, cause: Failure, is_write: bool = False) -> None:
+        if is_write:
+            self.order.is_broken = True
+        if isinstance(cause, Unknown):
+            cause = RpcError(StatusCode.UNAVAILABLE, cause.reason)
+        error = _NOT_LEADER if isinstance(cause, NotLeader) else refusal_of(PATH, cause)
+        self.context.refused[error.code] += 1
+        limit = self.context.limits.max_batch_operations if error.code is StatusCode.INVALID_ARGUMENT else 0
+        self._respond(wire.ClientReply(id=id, code=error.status, details=error.details, number=limit))
+
+    def _respond(
+        self, reply: wire.ClientReply, reserved: int = 0, encode: Encode | None = None, may_wait: bool = False
+    ) -> None:
+        if self._meter is not None:
+            self._meter.end(reply, self.caller)
+        self.stream.respond(reply, reserved, encode, may_wait)

@@ -24,6 +24,7 @@ from collections import Counter
 from collections.abc import Callable, Container
 from contextlib import suppress
 from enum import Enum
+from functools import partial
 from typing import Final, NamedTuple
 
 from raftkv.common.protocol.client_limits import CLIENT_LIMITS, LEASES_FIX_WITHOUT_MEMORY
@@ -31,7 +32,6 @@ from raftkv.common.protocol.operations import Code, Malformed, Operation, argume
 from raftkv.common.protocol.requests import ENDS_WITH_KEYS, OF_USERS_RESERVE, SIGN_OF_LIFE, RequestKind, decode_request
 from raftkv.common.rpc import StatusCode
 from raftkv.common.rpc.errors import RpcError
-from raftkv.core.replica.inputs import Outcome, ReplicaCaller
 from raftkv.server.config.fitted_limits import FittedLimits
 from raftkv.server.services.host import Host
 from raftkv.wire.etcd.rpc_pb2 import LeaseGrantRequest
@@ -142,12 +142,12 @@ class LeaseLimit:
         with self._lock:
             return OF_USERS_RESERVE if self._take_from(user, id) else b""
 
-    def count_pending(self, batch: bytes, caller: ReplicaCaller) -> ReplicaCaller:
-        """Count the grants of a checked batch until the returned caller gets the outcome."""
+    def count_pending(self, batch: bytes) -> Callable[[], None]:
+        """Count the grants of a checked batch. Call the returned function when the batch has an outcome."""
         ids = [grant.id for grant in map(_grant_in, decode_batch(batch).operations) if grant]
         with self._lock:
             self._pending.update(ids)
-        return _PendingGrants(self, ids, caller)
+        return partial(self._end_pending, ids)
 
     def _end_pending(self, ids: list[int]) -> None:
         with self._lock:
@@ -197,20 +197,6 @@ class LeaseLimit:
             used = {id for id in admitted if id in self._pending or self._host.state.leases.is_counted(id)}
             self._admitted[reserve] = {id: at for id, at in admitted.items() if at > recently or id in used}
             self._used[reserve] = len(used)
-
-
-class _PendingGrants:
-    def __init__(self, limit: LeaseLimit, ids: list[int], caller: ReplicaCaller) -> None:
-        self._limit = limit
-        self._ids = ids
-        self._caller = caller
-
-    def is_waiting(self) -> bool:
-        return self._caller.is_waiting()
-
-    def respond(self, outcome: Outcome) -> None:
-        self._limit._end_pending(self._ids)
-        self._caller.respond(outcome)
 
 
 def _grant_of(request: LeaseGrantRequest) -> _Grant:

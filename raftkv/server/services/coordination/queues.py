@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Iterator
 from functools import partial
 from typing import Final
 
 from raftkv.common.protocol.lock_keys import bounds
-from raftkv.common.protocol.operations import Code, codes_of, decode_fields, has_any
-from raftkv.common.protocol.queue_keys import FAILED, JOBS, MAX_LISTED_JOBS, TAKEN, split_names
+from raftkv.common.protocol.queue_keys import FAILED, JOBS, MAX_LISTED_JOBS, TAKEN
 from raftkv.common.rpc.errors import RpcError
-from raftkv.core.state.coordination.job_index import JobIndex
-from raftkv.core.state.coordination.queues import TAKEN_BYTES_PER_ENTRY
 from raftkv.core.state.key_index import sorted_in_pieces
 from raftkv.core.state.machine import StateMachine
 from raftkv.core.state.record import create_revision_of
@@ -27,22 +24,9 @@ from raftkv.server.services.requests.proposer import Proposer
 from raftkv.server.services.steps import Steps, run_steps
 from raftkv.wire import raft_pb2 as wire
 
-_TAKES: Final = bytes([Code.TAKE_JOB, Code.TAKE_ANY_JOB])
 _QUEUES_PER_STEP: Final = 200
 _HOLDS_PER_STEP: Final = 1000
 """A step of `Queues._count` ends after _QUEUES_PER_STEP queues, or once it has examined this many held jobs."""
-
-
-def bytes_to_take(jobs: JobIndex, batch: bytes) -> int:
-    """Estimate the size of the large jobs in the response to a valid batch. Safe from any thread."""
-    if not (jobs.large_bytes and has_any(codes_of(batch), _TAKES)):
-        return 0
-    size = 0
-    for names, takes in Counter(each[1] for each in decode_fields(batch)[-1] if each[0] in _TAKES).items():
-        queues = [queue for queue in map(jobs.queues.with_large_jobs, split_names(names)) if queue is not None]
-        largest = max((queue.largest for queue in queues), default=0)
-        size += min(takes * largest, sum(queue.large_bytes for queue in queues), TAKEN_BYTES_PER_ENTRY + largest)
-    return size
 
 
 class Queues:

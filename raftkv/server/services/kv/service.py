@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Protocol
 
@@ -79,16 +79,21 @@ class KV:
             checks.check_range(request)
             select = partial(range_response, request=request)
             return RangeRead(self.ranges, [request], select, caller, respond, is_sent_whole).begin(is_serializable)
-        proposer = self._proposer
-        found = proposer.host.read_with_revision(key)
-        # Checked after the read: the key may have been written since authentication was enabled.
-        if found is not None and not (caller.is_unchecked and proposer.host.state.auth.enabled):
-            record, revision = found
-            if record is None or len(record) <= SMALL_BYTES:
-                respond(range_of_one_key(proposer.encoded_header(revision), key, record))
-                return None
-        proposer.read(partial(self._read_one_key, request, key), caller, respond, is_serializable, (key,))
+        read = partial(self._read_one_key, request, key)
+        self._proposer.read(read, caller, respond, is_serializable, (key,), partial(self._read_without_lock, caller))
         return None
+
+    def _read_without_lock(self, caller: Caller, keys: Sequence[bytes]) -> object:
+        """The `Shortcut` for `_read_one_key`."""
+        host = self._proposer.host
+        found = host.read_with_revision(keys[0])
+        # Checked after the read: the key may have been written since authentication was enabled.
+        if found is None or (caller.is_unchecked and host.state.auth.enabled):
+            return None
+        record, revision = found
+        if record is not None and len(record) > SMALL_BYTES:
+            return None
+        return range_of_one_key(self._proposer.encoded_header(revision), keys[0], record)
 
     def _read_one_key(self, request: rpc.RangeRequest, key: bytes, machine: StateMachine) -> object:
         header = self._proposer.encoded_header(machine.revision)

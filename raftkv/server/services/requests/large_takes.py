@@ -7,10 +7,29 @@ replication slows it, but each member copies its job.
 from __future__ import annotations
 
 import threading
+from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
+from raftkv.common.protocol.operations import Code, codes_of, decode_fields, has_any
+from raftkv.common.protocol.queue_keys import split_names
+from raftkv.core.state.coordination.job_index import JobIndex
+from raftkv.core.state.coordination.queues import TAKEN_BYTES_PER_ENTRY
+
 _WAVE_BYTES: Final = 8 << 20
+_TAKES: Final = bytes([Code.TAKE_JOB, Code.TAKE_ANY_JOB])
+
+
+def bytes_to_take(jobs: JobIndex, batch: bytes) -> int:
+    """Estimate the size of the large jobs in the response to a valid batch. Safe from any thread."""
+    if not (jobs.large_bytes and has_any(codes_of(batch), _TAKES)):
+        return 0
+    size = 0
+    for names, takes in Counter(each[1] for each in decode_fields(batch)[-1] if each[0] in _TAKES).items():
+        queues = [queue for queue in map(jobs.queues.with_large_jobs, split_names(names)) if queue is not None]
+        largest = max((queue.largest for queue in queues), default=0)
+        size += min(takes * largest, sum(queue.large_bytes for queue in queues), TAKEN_BYTES_PER_ENTRY + largest)
+    return size
 
 
 class LargeTakes:

@@ -1,279 +1,327 @@
-"""The one path of the native API's requests: limits, authorization, the budget for waiting requests, and the replica.
+"""The policy *leader only*: a client sends its requests to the leader itself, and repeats them there after a failure.
 
-A stream (stream_requests.py) has many requests, each with an id, and a unary call (client_calls.py) has one. They only
-decode a request and encode its response.
+A request is never forwarded, and has no timeout here. It counts towards the budget for waiting requests instead.
 
-No thread waits for an outcome: the replica passes it to a `_Waiter`, which responds. With a waiting thread for each
-call, a node served less than a third as many.
+No thread waits for an outcome: the replica passes it to a `_LeaderOnlyWaiter`, which responds. With a waiting thread
+for each call, a node served less than a third as many.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Final, Literal, Protocol
 
+from raftkv.common.protocol import errors
 from raftkv.common.protocol.key_ranges import prefix_range
-from raftkv.common.protocol.operations import (
-    OPERATIONS,
-    OUTDATED,
-    Code,
-    Result,
-    codes_of,
-    codes_where,
-    has_any,
-    without_operations,
-)
-from raftkv.common.protocol.versions import OLDEST_VERSION, STATE_VERSION
+from raftkv.common.protocol.operations import Code, Operation, Result, codes_where, encode_operations, has_any
 from raftkv.common.rpc import StatusCode
 from raftkv.common.rpc.errors import RpcError
 from raftkv.common.rpc.sockets.accounts import Account
-from raftkv.core.replica.inputs import (
-    Applied,
-    NotLeader,
-    Outcome,
-    Query,
-    Refused,
-    ReplicaCaller,
-    Served,
-    Unknown,
-    Write,
-)
+from raftkv.core.replica.inputs import Applied, NotLeader, Outcome, Refused, Served, Unknown
 from raftkv.core.state.entries import proposal_of
 from raftkv.core.state.machine import StateMachine
 from raftkv.core.state.record import lease_of, pack_head
+from raftkv.core.state.sorting import Sorter
 from raftkv.core.state.store import Found
-from raftkv.server.api.native.context import ClientContext
-from raftkv.server.services.admission.lease_limit import GRANT_NOTHING, UNCOUNTED_BYTES
-from raftkv.server.services.admission.oversized import find_oversized
+from raftkv.server.services.admission.budgets import RequestBudget, ResponseBudget
+from raftkv.server.services.admission.lease_limit import GRANT_NOTHING, UNCOUNTED_BYTES, LeaseLimit
+from raftkv.server.services.admission.limits import ServiceLimits
 from raftkv.server.services.auth.authorize import Authorization
-from raftkv.server.services.auth.batches import authorize_batch, denied_keys
 from raftkv.server.services.auth.callers import Caller
-from raftkv.server.services.auth.permissions import ReadKeys
-from raftkv.server.services.coordination.queues import bytes_to_take
+from raftkv.server.services.auth.permissions import ReadKeys, permissions_of_operation
 from raftkv.server.services.failures import NOT_STORABLE
+from raftkv.server.services.host import RunInBackground
+from raftkv.server.services.requests.checks import Checks, Refusals
 from raftkv.server.services.requests.key_lists import KeyList, find_keys
-from raftkv.wire import raft_pb2 as wire
+from raftkv.server.services.requests.large_takes import LargeTakes, bytes_to_take
+from raftkv.server.services.requests.proposer import Done, Proposer
+from raftkv.server.services.requests.write_order import SingleWrite, WriteOrder
 
-Reasons = Mapping[int, str]
-Refusals = Mapping[int, RpcError]
-"""Position of an operation or a key -> why it is refused, in order."""
+Wanted = Literal["values", "values together", "existence", "times to live"]
+"""What a read finds out about its keys. With "values together", all values are from one state."""
+Failure = RpcError | NotLeader | Unknown
 NOT_READ: Final = Found([], 0)
 """The result of a read that has read nothing, so that the client has to ask for all keys again."""
-_NEW_OPERATIONS: Final = codes_where(lambda row: row.version > OLDEST_VERSION)
 _WITH_TTL: Final = codes_where(lambda row: "delay" in row.layout.kinds or {"key", "ttl"} <= row.layout.kinds.keys())
 _EMPTY: Final = pack_head(0, 0, 1)
 """A record with an empty value."""
 _REQUEST: Final = int(Code.REQUEST)
 
 
-class NativeRequests:
-    """The requests of one call. A method raises RpcError if it refuses a whole request. Each `respond` gets the result,
-    in any thread. It sends the response, or raises RpcError."""
+class Requester(Protocol):
+    """The call in which requests arrive. Each request has an id in it."""
 
-    def __init__(self, context: ClientContext, account: Account, caller: Caller) -> None:
-        self.context = context
-        self.account = account
-        self.caller = caller
-        """Renewed before each request, unless it is unchecked."""
-        self._may_grant = False
-        """Whether the batch that was checked last may grant a lease. It is proposed before the next one is checked."""
-        self._stream_id = 0
-        """See `Write.stream`."""
+    caller: Caller
+    """Renewed before each request, unless it is unchecked."""
+    account: Account
+
+    @property
+    def order(self) -> WriteOrder | SingleWrite: ...
+
+    @property
+    def is_single(self) -> bool:
+        """Whether the call has only one request. It then fails as a whole if a part is refused, and with
+        OLD_AUTH_REVISION if it has to be checked again."""
 
     def is_waiting(self) -> bool:
         """Whether the call's queued requests should still be proposed."""
-        raise NotImplementedError
 
-    def fail(self, id: int, cause: RpcError | NotLeader | Unknown, is_write: bool) -> None:
+    def fail(self, id: int, cause: Failure, is_write: bool) -> None:
         """Respond to a request that has no result."""
-        raise NotImplementedError
 
-    def refuse(self, denied: Reasons, invalid: Reasons, outdated: Reasons) -> Refusals:
-        """Return the errors for the operations or keys of a request that are refused. The rest of the request is still
-        carried out."""
-        refused = {at: RpcError(StatusCode.FAILED_PRECONDITION, reason) for at, reason in outdated.items()}
-        refused |= {at: RpcError(StatusCode.INVALID_ARGUMENT, reason) for at, reason in invalid.items()}
-        refused |= {at: RpcError(StatusCode.PERMISSION_DENIED, reason) for at, reason in denied.items()}
-        return dict(sorted(refused.items()))
 
-    def refuse_excess(self, excess: Refusals, others: Refusals) -> Refusals:
-        """Like `refuse`, for the operations that would exceed a quota or the limit of leases."""
-        return dict(sorted({**excess, **others}.items()))
+class Leases(Protocol):
+    """What requests need of `LeaseService`, which describes the methods."""
 
-    def check_batch(self, batch: bytes, is_forwarded: bool = False) -> tuple[bytes, Refusals]:
-        """Return the batch to propose, which may be empty, and the errors of the refused operations, which are removed
-        from the batch. `is_forwarded`: another member has authorized the batch."""
-        # The limits come first: checking the rights to millions of keys would block all clients.
-        invalid = self.context.limits.check_batch(batch, is_forwarded)
-        denied: Reasons = {}
-        if not (is_forwarded or self.caller.is_unchecked):
-            batch, denied = authorize_batch(self.caller, batch, invalid)
-        codes = codes_of(batch)
-        state = self.context.host.state
-        may_be_new = state.cluster_version < STATE_VERSION and has_any(codes, _NEW_OPERATIONS)
-        outdated = self._find_outdated(codes) if may_be_new else {}
-        refused: Refusals = {}
-        if denied or invalid or outdated:
-            refused = self.refuse(denied, invalid, outdated)
-        if _REQUEST in codes and (oversized := find_oversized(state, batch, refused, is_forwarded)):
-            refused = self.refuse_excess(oversized, refused)
-        self._may_grant = codes.translate(None, GRANT_NOTHING) != b""
-        limit = self.context.server.leases.limit
-        user = self.caller.name
-        if self._may_grant and (grants := limit.check_batch(batch, len(codes), refused, user, is_forwarded)):
-            refused = self.refuse_excess(grants, refused)
-        if refused:
-            batch = without_operations(batch, refused)
-        if has_any(codes, _WITH_TTL):
-            state.expects_deadline = True
-        if _REQUEST in codes:
-            self.context.server.leases.prepare_for(batch)
-        return batch, refused
+    limit: LeaseLimit
 
-    def _find_outdated(self, codes: bytes) -> Reasons:
-        """Find the operations that not every member can apply."""
-        supported = {code: self.context.host.supports(OPERATIONS[code].version) for code in set(codes)}
-        if None in supported.values():  # the client sends the batch again
-            text = (
-                "it is not known yet whether all members support this operation: each has to respond to a leader once"
-            )
-            raise RpcError(StatusCode.FAILED_PRECONDITION, text)
-        return {position: OUTDATED for position, code in enumerate(codes) if not supported[code]}
+    def prepare_for(self, batch: bytes) -> None: ...
+    def time_left(self, machine: StateMachine) -> Callable[[int], int]: ...
 
-    def propose(
-        self, id: int, batch: bytes, auth_revision: int, respond: Callable[[Sequence[Result]], None], text: str = ""
+
+class LeaderOnly:
+    """Carries out batches, and reads and lists of keys. Safe from any thread.
+
+    A method raises RpcError if it refuses a whole request. Otherwise `Requester.fail` is called, or `respond` gets the
+    result, in any thread. `respond` sends the response, or raises RpcError."""
+
+    def __init__(
+        self,
+        proposer: Proposer,
+        limits: ServiceLimits,
+        response_budget: ResponseBudget,
+        sorter: Sorter,
+        leases: Leases,
+        log_deletions: Callable[[Caller, bytes, Sequence[Result]], None],
     ) -> None:
-        """Propose a checked batch. For the arguments see `proposal_of`."""
-        if taken := bytes_to_take(self.context.host.state.jobs, batch):
-            waiter: ReplicaCaller = _TakingWaiter(self, id, len(batch), respond, taken)
-        else:
-            waiter = _Waiter(self, id, len(text.encode() or batch), respond, is_write=True)
-        if self._may_grant and self.context.requests.used > UNCOUNTED_BYTES:
-            waiter = self.context.server.leases.limit.count_pending(batch, waiter)
-        self.context.host.enqueue(Write(proposal_of(batch, auth_revision, text), waiter, taken > 0, self._stream_id))
+        self._proposer = proposer
+        self._host = proposer.host
+        self._limits = limits
+        self._checks = Checks(proposer.host, limits, leases.limit)
+        self._sorter = sorter
+        self._leases = leases
+        self._log_deletions = log_deletions
+        share = max(int(limits.max_waiting_bytes * limits.share_per_address), limits.max_batch_bytes)
+        self.budget = RequestBudget(limits.max_waiting_bytes, share)
+        self.response_budget = response_budget
+        self.large_takes = LargeTakes()
+
+    # ---- writes ------------------------------------------------------------------------------------------------------
+
+    def takes_large_jobs(self, batch: bytes, is_forwarded: bool) -> bool:
+        """Whether a batch has to wait while `large_takes` is full."""
+        self._limits.check_batch(batch, is_forwarded)  # raises if it can't be decoded
+        return bytes_to_take(self._host.state.jobs, batch) > 0
+
+    def write(
+        self,
+        requester: Requester,
+        id: int,
+        batch: bytes,
+        respond: Callable[[bytes, Refusals, Sequence[Result]], None],
+        forwarded_at: int | None = None,
+    ) -> None:
+        """Carry out a batch. `respond` gets the batch without its refused operations, the errors of those, and the
+        results of the others. If another member has authorized and forwarded the batch, `forwarded_at` is the auth
+        revision of its check."""
+        caller = requester.caller
+        order = requester.order
+        is_forwarded = forwarded_at is not None
+        revision = caller.revision if forwarded_at is None else forwarded_at
+        batch, opens_session = order.admit(batch, caller)
+        batch, codes, refused = self._checks.check_batch(batch, caller, is_forwarded, requester.is_single)
+        if has_any(codes, _WITH_TTL):
+            self._host.state.expects_deadline = True
+        if _REQUEST in codes:
+            self._leases.prepare_for(batch)
+
+        def finish(results: Sequence[Result]) -> None:
+            if _REQUEST in codes and not is_forwarded:
+                self._log_deletions(caller, batch, results)
+            respond(batch, refused, order.end(results, revision, opens_session))
+
+        order.begin()
+        if not batch:
+            finish([])
+            return
+        waiter = _LeaderOnlyWaiter(self, requester, id, len(batch), finish, bytes_to_take(self._host.state.jobs, batch))
+        if self.budget.used > UNCOUNTED_BYTES and codes.translate(None, GRANT_NOTHING):
+            waiter.end_grants = self._leases.limit.count_pending(batch)
+        self._proposer.propose(proposal_of(batch, revision), waiter, bool(waiter.taken), order.stream)
+
+    def write_text(
+        self, requester: Requester, operation: Operation, text: str, respond: Callable[[bytes, Sequence[Result]], None]
+    ) -> bool:
+        """Carry out the operation of a text command, which is the only request of its call. `respond` gets it as a
+        batch, and its result. Returns False, and does nothing, if the store lacks the space."""
+        caller = requester.caller
+        caller.require(permissions_of_operation(operation))
+        self._limits.check_operation(operation)
+        # A text write that would fail for lack of space need not be proposed. A batch must be: it may belong to a
+        # session, and all members store the results of a session's writes, even refusals.
+        if self._host.lacks_space_for(operation):
+            return False
+        batch = encode_operations([operation], 0, 0)
+
+        def finish(results: Sequence[Result]) -> None:
+            respond(batch, requester.order.end(results, caller.revision, False))
+
+        waiter = _LeaderOnlyWaiter(self, requester, 0, len(text.encode()), finish, taken=0)
+        self._proposer.propose(proposal_of(batch, caller.revision, text), waiter)
+        return True
+
+    # ---- reads -------------------------------------------------------------------------------------------------------
 
     def read_keys(
-        self, id: int, keys: Sequence[bytes], size: int, respond: Callable[[Refusals, Found], None], read: int = 0
+        self,
+        requester: Requester,
+        id: int,
+        keys: Sequence[bytes],
+        size: int,
+        respond: Callable[[Refusals, Found], None],
+        wanted: Wanted = "values",
     ) -> None:
-        """Read the keys that the caller may read. `size` is the request's size, and `read` a `wire.Read`. `respond`
-        gets NOT_READ if the caller has lost a right meanwhile."""
-        caller = self.caller
-        host = self.context.host
-        invalid = self.context.limits.check_keys(keys)
-        denied = {} if caller.is_unchecked else denied_keys(caller, keys)
+        """Read the keys that the caller may read. `size` is the request's size. `respond` gets the errors of the
+        refused keys, and the records; or NOT_READ if the caller has lost a right meanwhile."""
+        caller = requester.caller
         refused: Refusals = {}
-        if denied or invalid:
-            refused = self.refuse(denied, invalid, {})
-            # Replace refused keys by the empty key, which never exists. If a denied key were read, the size of its
-            # value could show in the response.
-            keys = [b"" if position in refused else key for position, key in enumerate(keys)]
-
-        def respond_if_allowed(found: Found) -> None:
-            if caller.is_outdated:
-                try:
-                    Authorization(caller, [ReadKeys(key) for key in keys if key]).check()
-                except RpcError:
-                    found = NOT_READ
-            respond(refused, _without_values(found) if read == wire.EXISTENCE else found)
-
-        def find(machine: StateMachine) -> Found:
-            found = machine.find_each(keys)
-            if read != wire.TIMES_TO_LIVE:
-                return found
-            time_left = self.context.server.leases.time_left(machine)
-            leases = [lease_of(record) if record else 0 for record in found.records]
-            return Found([_EMPTY + b"%d" % time_left(lease) if lease else None for lease in leases], 0)
-
-        needs_lock = read in (wire.TIMES_TO_LIVE, wire.VALUES_TOGETHER)
-        found = NOT_READ if len(refused) == len(keys) else None if needs_lock else host.read_under_lease(keys)
-        if found is None:
-            host.enqueue(Query(find, _Waiter(self, id, size, respond_if_allowed), keys))
+        # Most reads have one key that passes the checks, and finding that out here is faster.
+        is_valid = len(keys) == 1 and 0 < len(key := keys[0]) <= self._limits.max_batch_bytes
+        if is_valid and (caller.is_unchecked or caller.rights.may_read(key)):
+            keys = [key]
         else:
-            respond_if_allowed(found)
+            keys, refused = self._checks.check_keys(keys, caller, requester.is_single)
 
-    def list_keys(self, id: int, prefix: bytes, respond: Callable[[Sequence[bytes]], None]) -> None:
-        """`respond` gets the keys with this prefix, sorted."""
-        authorization = Authorization(self.caller, [ReadKeys(*prefix_range(prefix))])
+        def finish(found: Found) -> None:
+            if caller.is_outdated and not _may_still_read(caller, keys):
+                if requester.is_single:
+                    raise errors.OLD_AUTH_REVISION.new(StatusCode.UNAUTHENTICATED)
+                found = NOT_READ
+            if requester.is_single:
+                _require_no_login(caller)
+            respond(refused, _without_values(found) if wanted == "existence" else found)
 
-        def respond_if_allowed(keys: KeyList) -> None:
-            if not self.caller.is_unchecked:
+        found: Found | None = NOT_READ
+        if len(refused) < len(keys):
+            find = partial(self._find, keys, wanted)
+            wait = partial(_LeaderOnlyWaiter, self, requester, id, size, finish)
+            shortcut = self._host.read_under_lease if wanted in ("values", "existence") else None
+            found = self._proposer.linearize(find, wait, keys, (), shortcut)
+        if found is not None:
+            finish(found)
+
+    def _find(self, keys: Sequence[bytes], wanted: Wanted, machine: StateMachine) -> Found:
+        found = machine.find_each(keys)
+        if wanted != "times to live":
+            return found
+        time_left = self._leases.time_left(machine)
+        leases = [lease_of(record) if record else 0 for record in found.records]
+        return Found([_EMPTY + b"%d" % time_left(lease) if lease else None for lease in leases], 0)
+
+    def list_keys(
+        self,
+        requester: Requester,
+        id: int,
+        prefix: bytes,
+        respond: Callable[[Sequence[bytes]], None],
+        run_long: RunInBackground,
+    ) -> None:
+        """`respond` gets the keys with this prefix, sorted. If they are many, `run_long` sorts them and responds, which
+        would hold the replica's lock for too long."""
+        caller = requester.caller
+        authorization = Authorization(caller, [ReadKeys(*prefix_range(prefix))])
+        caller.require(authorization.permissions)
+
+        def finish(found: KeyList) -> None:
+            if not caller.is_unchecked:
                 authorization.check()
-            respond(keys.read())
+            keys = found.read()
+            if requester.is_single:
+                _require_no_login(caller)
+            respond(keys)
 
-        self.caller.require(authorization.permissions)
-        find = partial(find_keys, self.context.server.sorter, prefix)
-        self.context.host.enqueue(Query(find, _ListWaiter(self, id, len(prefix), respond_if_allowed)))
+        wait = partial(_LeaderOnlyWaiter, self, requester, id, len(prefix), finish, run_long=run_long)
+        self._proposer.linearize(partial(find_keys, self._sorter, prefix), wait)
+
+
+def _may_still_read(caller: Caller, keys: Sequence[bytes]) -> bool:
+    try:
+        Authorization(caller, [ReadKeys(key) for key in keys if key]).check()
+    except RpcError:
+        return False
+    return True
+
+
+def _require_no_login(caller: Caller) -> None:
+    """Refuse a single read that began before authentication was enabled. A stream is ended as a whole instead."""
+    if caller.needs_login:
+        raise errors.USER_EMPTY.new(StatusCode.UNAUTHENTICATED)
 
 
 def _without_values(found: Found) -> Found:
     return Found([record and _EMPTY for record in found.records], 0)
 
 
-class _Waiter:
-    """Receives the outcome of a write or a read (ReplicaCaller). The request counts towards the budget until then, even
-    if its call has ended earlier."""
+class _LeaderOnlyWaiter:
+    """Holds the memory of a request until it has an outcome, even if its call ends earlier, and then responds (a
+    `ReplicaCaller`)."""
 
-    __slots__ = ("_id", "_is_write", "_requests", "_reserved", "_respond")
+    __slots__ = ("_finish", "_id", "_requester", "_reserved", "_run_long", "_service", "end_grants", "taken")
 
     def __init__(
-        self, requests: NativeRequests, id: int, size: int, respond: Callable[[Any], None], is_write: bool = False
+        self,
+        service: LeaderOnly,
+        requester: Requester,
+        id: int,
+        size: int,
+        finish: Done,
+        taken: int | None = None,
+        run_long: RunInBackground | None = None,
     ) -> None:
-        self._reserved = requests.context.requests.reserve(size, requests.account)
-        self._requests = requests
+        """Reserve `size` bytes for the request, or raise RpcError. `taken` is None for a read. For a write it is the
+        size of the large jobs that it takes, which is reserved in advance, since a write can't be refused afterwards.
+        `run_long` is given if the result is a `KeyList`."""
+        if taken:
+            service.response_budget.reserve(taken, requester.account)
+        try:
+            self._reserved = service.budget.reserve(size, requester.account)
+        except RpcError:
+            if taken:
+                service.response_budget.release(taken, requester.account)
+            raise
+        if taken:
+            service.large_takes.add(taken)
+        self._service = service
+        self._requester = requester
         self._id = id
-        self._respond = respond
-        self._is_write = is_write
+        self._finish = finish
+        self._run_long = run_long
+        self.taken = taken
+        self.end_grants: Callable[[], None] | None = None
+        """Set if the write's grants of leases count as pending."""
 
     def is_waiting(self) -> bool:
-        return self._requests.is_waiting()
+        return self._requester.is_waiting()
 
     def respond(self, outcome: Outcome) -> None:
-        requests = self._requests
-        requests.context.requests.release(self._reserved, requests.account)
+        if self._run_long is not None and isinstance(outcome, Served) and outcome.value.takes_long:
+            run_long, self._run_long = self._run_long, None
+            run_long(partial(self.respond, outcome))
+            return
+        service = self._service
+        requester = self._requester
+        is_write = self.taken is not None
+        if self.end_grants is not None:
+            self.end_grants()
+        service.budget.release(self._reserved, requester.account)
         if isinstance(outcome, (Applied, Served)):
             try:
-                self._respond(outcome.results if isinstance(outcome, Applied) else outcome.value)
+                self._finish(outcome.results if isinstance(outcome, Applied) else outcome.value)
             except RpcError as error:
-                requests.fail(self._id, error, self._is_write)
-        elif isinstance(outcome, Refused):
-            requests.fail(self._id, NOT_STORABLE, self._is_write)
+                requester.fail(self._id, error, is_write)
         else:
-            requests.fail(self._id, outcome, self._is_write)
-
-
-class _TakingWaiter(_Waiter):
-    """Receives the outcome of a write that takes large jobs. The memory for its response is reserved in advance, since
-    the write can't be refused afterwards."""
-
-    __slots__ = ("_taken",)
-
-    def __init__(
-        self, requests: NativeRequests, id: int, size: int, respond: Callable[[Any], None], taken: int
-    ) -> None:
-        requests.context.response_budget.reserve(taken, requests.account)
-        self._taken = taken
-        try:
-            super().__init__(requests, id, size, respond, is_write=True)
-        except RpcError:
-            requests.context.response_budget.release(taken, requests.account)
-            raise
-        requests.context.large_takes.add(taken)
-
-    def respond(self, outcome: Outcome) -> None:
-        super().respond(outcome)
-        self._requests.context.response_budget.release(self._taken, self._requests.account)
-        self._requests.context.large_takes.add(-self._taken)
-
-
-class _ListWaiter(_Waiter):
-    """Receives a `KeyList`. A background thread responds with a long one, which would hold the replica's lock too
-    long."""
-
-    __slots__ = ()
-
-    def respond(self, outcome: Outcome) -> None:
-        if isinstance(outcome, Served) and outcome.value.takes_long:
-            self._requests.context.run_long(partial(super().respond, outcome))
-        else:
-            super().respond(outcome)
+            requester.fail(self._id, NOT_STORABLE if isinstance(outcome, Refused) else outcome, is_write)
+        if self.taken:
+            service.response_budget.release(self.taken, requester.account)
+            service.large_takes.add(-self.taken)

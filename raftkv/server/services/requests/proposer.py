@@ -1,4 +1,5 @@
-"""Writes and reads at any member, for etcd's API and for the member itself.
+"""Passes the requests of both policies to the replica, and has the policy *any member*, for etcd's API and for the
+member itself:
 
 * The leader collects writes into batches. A follower forwards them to the leader (leader_link.py), and responds once it
   has applied the write itself, so that its client can read its own writes there.
@@ -23,7 +24,17 @@ from raftkv.common.protocol.protobuf import field_head
 from raftkv.common.protocol.revisions import to_etcd
 from raftkv.common.rpc.errors import RpcError
 from raftkv.core.raft.types import Proposal
-from raftkv.core.replica.inputs import Applied, LocalQuery, NotLeader, Outcome, Query, Refused, Served, Write
+from raftkv.core.replica.inputs import (
+    Applied,
+    LocalQuery,
+    NotLeader,
+    Outcome,
+    Query,
+    Refused,
+    ReplicaCaller,
+    Served,
+    Write,
+)
 from raftkv.core.state.entries import proposal_of
 from raftkv.core.state.machine import StateMachine
 from raftkv.core.state.record import lease_of
@@ -37,8 +48,8 @@ log = logging.getLogger("raftkv")
 T = TypeVar("T")
 Done = Callable[[Any], None]
 """Takes the outcome of a read or a write, or an RpcError. Called once, from any thread, and must not wait."""
-
-
+Shortcut = Callable[[Sequence[bytes]], T | None]
+"""Reads keys without the replica's lock, under the leader's lease. Returns None if this is not possible now."""
 PendingWrite = tuple[Operation, int, int]
 """An operation, the number of the call that waits for it, and the auth revision under which it was allowed
 (`Caller.revision`)."""
@@ -65,8 +76,8 @@ class Link(Protocol):
 class Proposer:
     """Passes reads and writes to the replica or to the leader, and times them out. Safe from any thread.
 
-    The requests that an event loop reads together are passed on together, by `flush`. Those of other threads are passed
-    on at once."""
+    The requests that an event loop reads together are passed on together, by `run_round`. Those of other threads are
+    passed on at once."""
 
     def __init__(self, host: Host, link: Link, timeout: float, max_batch_bytes: int = 2 * _ENTRY_BYTES) -> None:
         """A call without an outcome fails after `timeout` seconds. No entry of the log may be larger than
@@ -130,12 +141,46 @@ class Proposer:
                 self._header = current, start, end
         return start + field_head(_REVISION, to_etcd(revision)) + end
 
+    # ---- to the replica, for both policies ---------------------------------------------------------------------------
+
+    def propose(
+        self, proposal: Proposal, waiter: ReplicaCaller, takes_large_jobs: bool = False, stream: int = 0
+    ) -> None:
+        """Queue an entry for the next round. For the arguments see `Write`."""
+        self.host.enqueue(Write(proposal, waiter, takes_large_jobs, stream))
+
+    def linearize(
+        self,
+        read: Callable[[StateMachine], Any],
+        wait: Callable[[], ReplicaCaller],
+        keys: Sequence[bytes] = (),
+        deadlines: Sequence[int] = (),
+        shortcut: Shortcut[T] | None = None,
+    ) -> T | None:
+        """Begin a linearizable read at this member, which has to lead. Returns the result if `shortcut` has it at once.
+        Otherwise returns None, and the waiter that `wait` creates gets the outcome. `wait` may raise RpcError.
+        `shortcut` has the same result as `read`. For the other arguments see `Query`."""
+        if shortcut is not None and (result := shortcut(keys)) is not None:
+            return result
+        self.host.enqueue(Query(read, wait(), keys, deadlines))
+        return None
+
+    def run_round(self) -> None:
+        """Pass on the collected writes, and let the replica process all that this thread has queued. An event loop
+        calls this when it has read all that has arrived."""
+        self.flush()
+        self.host.run_queued()
+
     # ---- at the leader -----------------------------------------------------------------------------------------------
 
     def propose_in_term(self, proposal: Proposal, term: int, waiting: list[Done]) -> None:
         """Propose an entry for this member itself, if it is the leader of `term`. The entry is never forwarded. Each of
         `waiting` gets None once it is applied, or an RpcError."""
-        self.host.enqueue(Write(proposal, _Proposer(self, [self._begin(done) for done in waiting], term)))
+        self.propose(proposal, _AnyMemberWaiter(self, [self._begin(done) for done in waiting], term=term))
+
+    def read_as_leader(self, read: Callable[[StateMachine], T], done: Done, deadlines: Sequence[int] = ()) -> None:
+        """Like `read`, but only if this member is the leader. Otherwise `done` gets LEADER_CHANGED."""
+        self.linearize(partial(_guarded, read, False), partial(self._wait, done), (), deadlines)
 
     # ---- at any member -----------------------------------------------------------------------------------------------
 
@@ -156,10 +201,10 @@ class Proposer:
         elif host.is_leader:
             for writes in in_batches(collected, self.entry_bytes, _MAX_OPERATIONS):
                 batch = encode_operations([operation for operation, _, _ in writes], 0, 0)
-                host.enqueue(Write(proposal_of(batch, writes[0][2]), _Writers(self, writes)))
+                waiter = _AnyMemberWaiter(self, [number for _, number, _ in writes], partial(self._redirect, writes))
+                self.propose(proposal_of(batch, writes[0][2]), waiter)
         else:
-            for operation, number, auth_revision in collected:
-                self.forward(operation, number, auth_revision)
+            self._forward(collected)
 
     def read(
         self,
@@ -168,30 +213,28 @@ class Proposer:
         done: Done,
         serializable: bool = False,
         keys: Sequence[bytes] = (),
+        shortcut: Shortcut[T] | None = None,
     ) -> None:
         """Apply the function `read` to the state, and pass its result to `done`. The state includes every write that
         was acknowledged before this call; with `serializable`, this member's current state is used instead. `read` runs
         under the replica's lock, and may raise RpcError. The read fails if the caller is unchecked and authentication
-        is enabled in that state. `caller` is None if anyone may see the result. `keys` is as in `Query`."""
-        number = self._begin(done)
-        if caller is not None:
-            self._last_read = number
-        guarded = _guarded(read, caller is not None and caller.is_unchecked)
+        is enabled in that state. `caller` is None if anyone may see the result. For the rest see `linearize`."""
+        guarded = partial(_guarded, read, caller is not None and caller.is_unchecked)
+        result: T | None = None
         if serializable:
-            self.host.enqueue(LocalQuery(guarded, _PendingRead(self, number)))
+            if shortcut is None or (result := shortcut(keys)) is None:
+                self.host.enqueue(LocalQuery(guarded, self._wait(done, caller)))
         elif self.host.is_leader:
-            self.host.enqueue(Query(guarded, _PendingRead(self, number, guarded, keys), keys))
+            result = self.linearize(guarded, partial(self._wait, done, caller, guarded, keys), keys, (), shortcut)
         else:
-            self.read_later(guarded, number, keys)
-
-    def read_as_leader(self, read: Callable[[StateMachine], T], done: Done, deadlines: Sequence[int] = ()) -> None:
-        """Like `read`, but only if this member is the leader. Otherwise `done` gets LEADER_CHANGED."""
-        self.host.enqueue(Query(_guarded(read), _PendingRead(self, self._begin(done)), (), deadlines))
+            self._read_as_follower(guarded, self._begin(done, reader=caller), keys)
+        if result is not None:
+            done(result)
 
     def read_after(self, index: int, read: Callable[[StateMachine], T], done: Done) -> None:
         """Read this member's own state once it has applied the entry at `index`. `done` is called before the state
         changes again."""
-        self.host.enqueue(LocalQuery(_guarded(read), _PendingRead(self, self._begin(done)), index))
+        self.host.enqueue(LocalQuery(partial(_guarded, read, False), self._wait(done), index))
 
     def run_locked(self, work: Callable[[StateMachine], None]) -> None:
         """Let the thread that holds the replica's lock do this soon."""
@@ -247,11 +290,25 @@ class Proposer:
 
     # ---- calls without an outcome ------------------------------------------------------------------------------------
 
-    def _begin(self, done: Done, size: int = 0) -> int:
+    def _begin(self, done: Done, size: int = 0, reader: Caller | None = None) -> int:
         number = next(self._numbers)
         self._open[number] = done
         self._deadlines.append((time.monotonic() + self._timeout, number, size))
+        if reader is not None:
+            self._last_read = number
         return number
+
+    def _wait(
+        self,
+        done: Done,
+        caller: Caller | None = None,
+        read: Callable[[StateMachine], Any] | None = None,
+        keys: Sequence[bytes] = (),
+    ) -> ReplicaCaller:
+        """Begin the call of a read, and return its waiter. With `read`, it is repeated through a new leader."""
+        number = self._begin(done, reader=caller)
+        redirect = None if read is None else partial(self._read_as_follower, read, number, keys)
+        return _AnyMemberWaiter(self, [number], redirect)
 
     def is_open(self, number: int) -> bool:
         return number in self._open
@@ -266,35 +323,43 @@ class Proposer:
                 # which the client retries.
                 log.exception("a call has failed for a reason that is a bug")
 
-    def forward(self, operation: Operation, number: int, auth_revision: int) -> None:
-        if self.host.refuses_writes():
-            self.finish(number, failures.NOT_STORABLE)
-        else:
-            self._link.write(operation, partial(self._finish_forwarded, number), auth_revision, number)
+    # ---- through the leader ------------------------------------------------------------------------------------------
+
+    def _redirect(self, writes: list[PendingWrite]) -> None:
+        """Forward the writes of an entry that this member could not propose, unless they have timed out."""
+        self._forward([write for write in writes if self.is_open(write[1])])
+        self.flush_soon()
+
+    def _forward(self, writes: list[PendingWrite]) -> None:
+        for operation, number, auth_revision in writes:
+            if self.host.refuses_writes():
+                self.finish(number, failures.NOT_STORABLE)
+            else:
+                self._link.write(operation, partial(self._finish_forwarded, number), auth_revision, number)
 
     def _finish_forwarded(self, number: int, outcome: object) -> None:
         # If the leader has begun to refuse writes, it may have committed this one although no majority has stored it.
         self.finish(number, failures.TIMED_OUT if self.host.refuses_writes() else outcome)
 
-    def read_later(
+    def _read_as_follower(
         self, read: Callable[[StateMachine], Any], number: int, keys: Sequence[bytes], is_repeated: bool = False
     ) -> None:
         """Read once this member has applied everything that the leader has applied by now."""
         deadlines = _deadlines_of(self.host.state, keys) if keys else set()
         # No nested functions here: compiled, they would form a reference cycle with their common environment.
         query = read if is_repeated else partial(_read_unless_behind, read, keys, deadlines)
-        pending = _PendingRead(self, number, read, keys, True)
-        self._link.read_index(partial(self._read_at_index, query, number, pending), [*deadlines])
+        waiter = _AnyMemberWaiter(self, [number], ask_again=partial(self._read_as_follower, read, number, keys, True))
+        self._link.read_index(partial(self._read_at_index, query, number, waiter), [*deadlines])
         self.flush_soon()
 
     def _read_at_index(
-        self, query: Callable[[StateMachine], Any], number: int, pending: _PendingRead, index: int | RpcError
+        self, query: Callable[[StateMachine], Any], number: int, waiter: ReplicaCaller, index: int | RpcError
     ) -> None:
         if isinstance(index, RpcError):
             self.failed_read_indexes += 1
             self.finish(number, index)
         else:
-            self.host.submit(LocalQuery(query, pending, index))
+            self.host.submit(LocalQuery(query, waiter, index))
 
 
 def _read_unless_behind(
@@ -328,101 +393,65 @@ def in_batches(writes: list[PendingWrite], max_bytes: int, max_operations: int) 
     return batches
 
 
-def _guarded(read: Callable[[StateMachine], T], is_unchecked: bool = False) -> Callable[[StateMachine], T | RpcError]:
-    """Wrap `read` so that it returns errors instead of raising them. An exception under the replica's lock would stop
-    the node, and the client would repeat its request at the next node, which would stop too."""
-
-    def attempt(machine: StateMachine) -> T | RpcError:
-        if is_unchecked and machine.auth.enabled:
-            return failures.AUTH_ENABLED
-        try:
-            return read(machine)
-        except RpcError as error:
-            return error.kind
-        except Exception:
-            log.exception("a read has failed for a reason that is a bug")
-            return failures.INTERNAL
-
-    return attempt
+def _guarded(read: Callable[[StateMachine], T], is_unchecked: bool, machine: StateMachine) -> T | RpcError:
+    """Call `read`, and return errors instead of raising them. An exception under the replica's lock would stop the
+    node, and the client would repeat its request at the next node, which would stop too."""
+    if is_unchecked and machine.auth.enabled:
+        return failures.AUTH_ENABLED
+    try:
+        return read(machine)
+    except RpcError as error:
+        return error.kind
+    except Exception:
+        log.exception("a read has failed for a reason that is a bug")
+        return failures.INTERNAL
 
 
-class _Writers:
-    """Receives the outcome of an entry that holds these writes (a `ReplicaCaller`)."""
+class _AnyMemberWaiter:
+    """Receives the outcome of an entry or a read, and ends the calls with these numbers (a `ReplicaCaller`)."""
 
-    __slots__ = ("_proposer", "_writes")
-
-    def __init__(self, proposer: Proposer, writes: list[PendingWrite]) -> None:
-        self._proposer = proposer
-        self._writes = writes
-
-    def is_waiting(self) -> bool:
-        return any(self._proposer.is_open(number) for _, number, _ in self._writes)
-
-    def respond(self, outcome: Outcome) -> None:
-        proposer = self._proposer
-        if isinstance(outcome, Applied):
-            assert len(outcome.results) == len(self._writes), "each write has a result"
-            for position, (_, number, _) in enumerate(self._writes):
-                proposer.finish(number, outcome.results[position])
-        elif isinstance(outcome, NotLeader):
-            for operation, number, auth_revision in self._writes:
-                if proposer.is_open(number):
-                    proposer.forward(operation, number, auth_revision)
-            proposer.flush_soon()
-        else:
-            failure = failures.NOT_STORABLE if isinstance(outcome, Refused) else failures.TIMED_OUT_LEADER_LOST
-            for _, number, _ in self._writes:
-                proposer.finish(number, failure)
-
-
-class _Proposer:
-    """Receives the outcome of `Proposer.propose_in_term` (a `ReplicaCaller`)."""
-
-    def __init__(self, proposer: Proposer, numbers: list[int], term: int) -> None:
-        self._proposer = proposer
-        self._numbers = numbers
-        self._term = term
-
-    def is_waiting(self) -> bool:
-        return self._term == self._proposer.host.term
-
-    def respond(self, outcome: Outcome) -> None:
-        failure = failures.LEADER_CHANGED if isinstance(outcome, NotLeader) else failures.TIMED_OUT_LEADER_LOST
-        for number in self._numbers:
-            self._proposer.finish(number, None if isinstance(outcome, Applied) else failure)
-
-
-class _PendingRead:
-    """Receives the outcome of a read (a `ReplicaCaller`)."""
-
-    __slots__ = ("_is_local", "_keys", "_number", "_proposer", "_read")
+    __slots__ = ("_ask_again", "_numbers", "_proposer", "_redirect", "_term")
 
     def __init__(
         self,
         proposer: Proposer,
-        number: int,
-        read: Callable[[StateMachine], Any] | None = None,
-        keys: Sequence[bytes] = (),
-        is_local: bool = False,
+        numbers: list[int],
+        redirect: Callable[[], None] | None = None,
+        ask_again: Callable[[], None] | None = None,
+        term: int | None = None,
     ) -> None:
-        """`read` is the function that reads the state. Pass it only if the read may be repeated through a new leader.
-        `is_local` marks a query of this member's own state, which fails only if this member stops, and so is not
-        repeated after a failure."""
+        """`redirect` sends the request to the leader if this member does not lead; without it the calls fail then.
+        `ask_again` repeats a follower's read (`_read_unless_behind`). `term` is that of `propose_in_term`."""
         self._proposer = proposer
-        self._number = number
-        self._read = read
-        self._keys = keys
-        self._is_local = is_local
+        self._numbers = numbers
+        self._redirect = redirect
+        self._ask_again = ask_again
+        self._term = term
 
     def is_waiting(self) -> bool:
-        return self._proposer.is_open(self._number)
+        if self._term is not None:
+            return self._term == self._proposer.host.term
+        return any(self._proposer.is_open(number) for number in self._numbers)
 
     def respond(self, outcome: Outcome) -> None:
-        if isinstance(outcome, Served) and outcome.value is _ASK_AGAIN and self._read is not None:
-            self._proposer.read_later(self._read, self._number, self._keys, is_repeated=True)
-        elif isinstance(outcome, Served):
-            self._proposer.finish(self._number, outcome.value)
-        elif isinstance(outcome, NotLeader) and self._read is not None and not self._is_local:
-            self._proposer.read_later(self._read, self._number, self._keys)
+        if isinstance(outcome, Applied) and self._term is None:
+            assert len(outcome.results) == len(self._numbers), "each write has a result"
+            for position, number in enumerate(self._numbers):
+                self._proposer.finish(number, outcome.results[position])
+        elif isinstance(outcome, NotLeader) and self._redirect is not None:
+            self._redirect()
+        elif isinstance(outcome, Served) and outcome.value is _ASK_AGAIN and self._ask_again is not None:
+            self._ask_again()
         else:
-            self._proposer.finish(self._number, failures.LEADER_CHANGED)
+            result = outcome.value if isinstance(outcome, Served) else self._failure_of(outcome)
+            for number in self._numbers:
+                self._proposer.finish(number, result)
+
+    def _failure_of(self, outcome: Outcome) -> RpcError | None:
+        if isinstance(outcome, Applied):
+            return None
+        if isinstance(outcome, NotLeader):
+            return failures.LEADER_CHANGED
+        # The leases repeat their own entries at the next leader after TIMED_OUT_LEADER_LOST.
+        is_final = isinstance(outcome, Refused) and self._term is None
+        return failures.NOT_STORABLE if is_final else failures.TIMED_OUT_LEADER_LOST

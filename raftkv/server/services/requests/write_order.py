@@ -21,9 +21,10 @@ from collections.abc import Sequence
 from typing import Final
 
 from raftkv.common.protocol import errors
-from raftkv.common.protocol.operations import Result, Status
+from raftkv.common.protocol.operations import Result, Status, session_of
 from raftkv.common.rpc import StatusCode
 from raftkv.common.rpc.errors import RpcError
+from raftkv.server.services.admission.limits import invalid
 from raftkv.server.services.auth.callers import Caller
 from raftkv.server.services.requests.session_ids import SessionIds
 
@@ -39,6 +40,8 @@ _FAILED: Final = Status.FAILED  # a constant, because reading a member of an Enu
 
 class WriteOrder:
     def __init__(self, caller: Caller) -> None:
+        self.stream = id(self)
+        """See `Write.stream`."""
         self.is_broken = False
         """Whether a write has failed, so that no later one may be applied. It is never reset."""
         self._open_writes: deque[None] = deque()
@@ -77,4 +80,26 @@ class WriteOrder:
         self._open_writes.pop()
         if session_ids is not None and opens_session:
             results = [Result(each.status, each.value and session_ids.encrypt(each.value)) for each in results]
+        return results
+
+
+class SingleWrite:
+    """Takes the place of `WriteOrder` for a call with one request, whose client does not inspect each result."""
+
+    stream = 0
+
+    def admit(self, batch: bytes, caller: Caller) -> tuple[bytes, bool]:
+        if not caller.is_unchecked and session_of(batch):  # only streams decrypt ids (session_ids.py)
+            raise invalid("while authentication is on, only ServeClientStream takes the writes of a session")
+        return batch, False
+
+    def begin(self) -> None:
+        """No other write can be pending."""
+
+    def end(self, results: Sequence[Result], revision: int, opens_session: bool) -> Sequence[Result]:
+        # UNAUTHENTICATED means that nothing has been done, so all writes must have failed. A batch may fail in part:
+        # revoking a lease deletes its keys, and fails if these have changed since the check of the rights.
+        first = results[0]
+        if first in (_OUTDATED, _UNCHECKED) and results.count(first) == len(results):
+            raise errors.ERRORS[first.value].new(StatusCode.UNAUTHENTICATED)
         return results

@@ -23,7 +23,7 @@ pytestmark = plain_only
 @pytest.fixture(autouse=True)
 def increment_is_new(monkeypatch):
     monkeypatch.setitem(OPERATIONS, Code.INCREMENT, replace(OPERATIONS[Code.INCREMENT], version=STATE_VERSION))
-    monkeypatch.setattr("raftkv.server.services.requests.leader_only._NEW_OPERATIONS", bytes([Code.INCREMENT]))
+    monkeypatch.setattr("raftkv.server.services.requests.checks._NEW_OPERATIONS", bytes([Code.INCREMENT]))
 
 
 def test_only_the_new_operation_is_refused_until_the_members_are_upgraded(steady, monkeypatch):

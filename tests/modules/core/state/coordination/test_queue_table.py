@@ -9,7 +9,8 @@ import pytest
 from raftkv.common.protocol.operations import Code, Operation, encode_operations
 from raftkv.core.raft.types import EntryKind
 from raftkv.core.state.coordination import queue_table
-from raftkv.server.services.coordination.queues import bytes_to_take, count_jobs
+from raftkv.server.services.coordination.queues import count_jobs
+from raftkv.server.services.requests.large_takes import bytes_to_take
 from tests.support.long_tests import slow_variants
 from tests.support.workers import Workplace, operation
 

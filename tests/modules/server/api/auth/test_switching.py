@@ -99,7 +99,7 @@ def test_read_is_repeated_if_authentication_is_enabled_again_before_its_response
             change_users(leader, ENABLE)
             respond(reader, outcome)
 
-        monkeypatch.setattr(proposer._PendingRead, "respond", respond)
+        monkeypatch.setattr(proposer._AnyMemberWaiter, "respond", respond)
         enabling.append(Thread(target=enable_and_respond))
         enabling[0].start()  # this thread holds the replica's lock
 
@@ -111,8 +111,8 @@ def test_read_is_repeated_if_authentication_is_enabled_again_before_its_response
             client.set("a/1", "v")
             if user:
                 change_users(leader, DISABLE)
-            respond = proposer._PendingRead.respond
-            monkeypatch.setattr(proposer._PendingRead, "respond", respond_once_enabled)
+            respond = proposer._AnyMemberWaiter.respond
+            monkeypatch.setattr(proposer._AnyMemberWaiter, "respond", respond_once_enabled)
             with nullcontext() if user else pytest.raises(Error, match="user name is empty"):
                 client._call(CALL, method, message.SerializeToString())
             enabling[0].join()

@@ -139,14 +139,14 @@ def test_follower_leaves_the_decision_to_the_leader(leader):
 def test_pending_grants_count_until_their_outcome(leader, ttl):
     for id in range(RESERVED if ttl == 86400 else 0):
         del leader.state.leases[id]
-    grants, outcomes = [grant(-1 - n, ttl) for n in range(RESERVED)], []
+    grants = [grant(-1 - n, ttl) for n in range(RESERVED)]
     assert leader.refused(*grants) == []
-    caller = leader.limit.count_pending(encode_operations(grants, 0, 0), SimpleNamespace(respond=outcomes.append))
+    end = leader.limit.count_pending(encode_operations(grants, 0, 0))
     leader.now += 1000
     assert leader.refused(grants[0], grant(-9, ttl)) == [1]
-    caller.respond("not applied")
+    end()
     leader.now += 1
-    assert (leader.refused(grant(-9, ttl)), outcomes) == ([], ["not applied"])
+    assert leader.refused(grant(-9, ttl)) == []
 
 
 def test_batches_that_wait_for_their_commit_stay_within_the_limit(monkeypatch):
