@@ -20,7 +20,7 @@ from typing import Final, Protocol
 
 from raftkv.common.rpc import StatusCode, frames, headers, messages
 from raftkv.common.rpc.channel import Channel
-from raftkv.common.rpc.counting.limits import TOO_MUCH, GateTicket, LargeRequestLimiter, Limits, Loan
+from raftkv.common.rpc.counting.limits import TOO_MUCH, LargeRequestLimiter, Limits, Loan, Ticket
 from raftkv.common.rpc.errors import RpcError, no_effect
 from raftkv.common.rpc.http2 import Http2, Http2Stream
 from raftkv.common.rpc.loop import Loop
@@ -56,7 +56,7 @@ class Http2Connection(Channel):
         """Where the server has accepted the connection."""
         self._source: Source | None = None
         self._progress_due_at = 0.0
-        self.stream_window = STREAM_WINDOW if limits.gate is None else limits.gate.window
+        self.stream_window = STREAM_WINDOW if limits.limiter is None else limits.limiter.window
         self.http2 = Http2[Call](
             self.out,
             headers.Reader().request,
@@ -233,7 +233,7 @@ class Call(Http2Stream):
         self._low_window = self._window_size // 2
         """The window is extended when it has shrunk to this size."""
         self._loan: Loan | None = None
-        self.ticket: GateTicket | None = None
+        self.ticket: Ticket | None = None
         """The place of the arriving request at the `LargeRequestLimiter`. Its bytes are not counted in `part`."""
         self._is_paused = False
         """The arriving request is not admitted yet, so the window is not extended."""
@@ -431,8 +431,8 @@ class Call(Http2Stream):
                 self.held = 0
         if self.ticket is not None:
             self.return_ticket()
-        if self._loan is not None and connection.limits.gate is not None:
-            connection.limits.gate.repay(self._loan)
+        if self._loan is not None and connection.limits.limiter is not None:
+            connection.limits.limiter.repay(self._loan)
         if self.step:
             connection.limits.deadlines.remove(self, self.step)
         # The receiver and the callbacks refer to the call. Dropping them breaks this cycle of references, so the call's
@@ -445,9 +445,9 @@ class Call(Http2Stream):
     # ---- requests ----------------------------------------------------------------------------------------------------
 
     def widen_window(self) -> None:
-        """Let the client have WIDE_STREAM_WINDOW bytes in flight, unless its requests have to pass the gate. Only for
-        the thread that reads the connection."""
-        if self._connection.limits.gate is None or not self._connection.account.is_limited:
+        """Let the client have WIDE_STREAM_WINDOW bytes in flight, unless its requests have to pass the limiter. Only
+        for the thread that reads the connection."""
+        if self._connection.limits.limiter is None or not self._connection.account.is_limited:
             self._widen_to(WIDE_STREAM_WINDOW)
 
     def _widen_to(self, size: int) -> None:
@@ -463,12 +463,12 @@ class Call(Http2Stream):
         self._window_size = size
         self._low_window = size - min(size, STREAM_WINDOW) // 2
 
-    def _resize_loan(self, gate: LargeRequestLimiter) -> None:
+    def _resize_loan(self, limiter: LargeRequestLimiter) -> None:
         """Let the window of a client's stream follow its traffic. The caller holds the connection's lock, and then
         reports `_unreported`."""
         if self._has_requests and self._unreported > 0 and self._connection.account.is_limited and not self.is_ending:
             self._loan = loan = self._loan or Loan()
-            change = gate.resize(loan, self._unreported, time.monotonic())
+            change = limiter.resize(loan, self._unreported, time.monotonic())
             self._set_window_size(self._window_size + change)
             self._unreported += change
 
@@ -522,8 +522,8 @@ class Call(Http2Stream):
             if self.window <= self._low_window and not self._is_paused:  # else the window is not extended yet
                 connection = self._connection
                 with connection.lock:
-                    if connection.limits.gate is not None:
-                        self._resize_loan(connection.limits.gate)
+                    if connection.limits.limiter is not None:
+                        self._resize_loan(connection.limits.limiter)
                     connection.http2.consumed(self, self._unreported)
                 connection.push(may_wait=True)
                 self._unreported = 0
@@ -532,8 +532,8 @@ class Call(Http2Stream):
         """Pass a piece of a non-gRPC request's body to the receiver. The receiver collects the pieces, so they count
         towards `limits.arriving` until the call ends, unless the request has a ticket."""
         connection = self._connection
-        is_gated = connection.limits.gate is not None and connection.account.is_limited
-        if is_gated and self.ticket is None and self.part + len(data) >= self._low_window:
+        is_limited = connection.limits.limiter is not None and connection.account.is_limited
+        if is_limited and self.ticket is None and self.part + len(data) >= self._low_window:
             length = self.metadata("content-length")
             largest = connection.limits.max_message_bytes
             size = min(int(length), largest) if length.isdecimal() and len(length) < 20 else largest
@@ -563,13 +563,13 @@ class Call(Http2Stream):
                 if assembly.size:
                     self._assembly = assembly
                     self._connection.report_progress()
-                    if self._connection.limits.gate is not None:
-                        self._ask_gate()
+                    if self._connection.limits.limiter is not None:
+                        self._ask_limiter()
                 return
             self._refuse()
         self._count_part(0)
 
-    def _ask_gate(self) -> None:
+    def _ask_limiter(self) -> None:
         """Get a ticket for the incomplete message, if it exceeds the window. A member gets the usual window instead."""
         connection = self._connection
         assembly = self._assembly
@@ -588,16 +588,16 @@ class Call(Http2Stream):
                 self._count_part(0)
 
     def _resume_asking(self) -> None:
-        self.attempt(self._ask_gate)
+        self.attempt(self._ask_limiter)
 
     def _take_ticket(self, size: int) -> bool:
-        """Queue the arriving request at the gate. Returns False if it is refused, which ends the call."""
+        """Queue the arriving request at the limiter. Returns False if it is refused, which ends the call."""
         connection = self._connection
-        gate = connection.limits.gate
-        assert gate is not None
-        ticket = GateTicket(size, gate.window, False, self._let_arrive)
+        limiter = connection.limits.limiter
+        assert limiter is not None
+        ticket = Ticket(size, limiter.window, False, self._let_arrive)
         with connection.lock:
-            has_entered = not self.is_over and gate.enter(ticket)
+            has_entered = not self.is_over and limiter.enter(ticket)
             if has_entered:
                 self.ticket = ticket
                 self._is_paused = True
@@ -617,13 +617,13 @@ class Call(Http2Stream):
         connection.push(may_wait=True)
 
     def return_ticket(self) -> None:
-        """Report that the arriving request has been passed on, so that the gate can admit others."""
+        """Report that the arriving request has been passed on, so that the limiter can admit others."""
         connection = self._connection
         with connection.lock:
             ticket, self.ticket = self.ticket, None
             self._is_paused = False
-        if ticket is not None and connection.limits.gate is not None:
-            connection.limits.gate.leave(ticket)
+        if ticket is not None and connection.limits.limiter is not None:
+            connection.limits.limiter.leave(ticket)
 
     def _refuse(self, problem: str = _TOO_MUCH) -> None:
         """End the call because too many bytes are arriving."""

@@ -221,8 +221,8 @@ class RpcServer:
             "connections_per_address": (of_busiest, self._per_address.limit),
             "arriving_bytes": self.limits.arriving.usage(),
         }
-        if self.limits.gate is not None:
-            usage["large_request_bytes"] = self.limits.gate.usage()
+        if self.limits.limiter is not None:
+            usage["large_request_bytes"] = self.limits.limiter.usage()
         return usage
 
     def pending_handshakes(self) -> int:
@@ -316,10 +316,10 @@ class RpcServer:
         if connection.loop is not self.default_loop or (request is not None and self.is_member(connection, request)):
             return ""
         connection.account = origin = connection.origin
-        if self.limits.gate is not None:
+        if self.limits.limiter is not None:
             # On a node with little memory, keep the kernel from buffering megabytes for a client that does not read.
             # The responses then wait in the node, which counts them.
-            limit_unsent(connection.socket, self.limits.gate.window)
+            limit_unsent(connection.socket, self.limits.limiter.window)
         if self._spare_files.are_released:
             return self._refuse(connection, "open_files", _NO_FILES)
         if len(origin.connections) <= self._per_address.ceiling:

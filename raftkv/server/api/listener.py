@@ -176,7 +176,8 @@ class Listener:
         too_many = f"{calls} calls are in progress and {more} wait already (MAX_WAITING_CALLS)"
         share = limits.share_per_address
         at_once = min(calls, small.calls_at_once) if small else calls
-        self.calls = Calls(at_once, too_many, calls + more - at_once, submit, share, limits.call_timeout, gate=limiter)
+        in_queue = calls + more - at_once
+        self.calls = Calls(at_once, too_many, in_queue, submit, share, limits.call_timeout, limiter=limiter)
         self.statuses = Calls(calls, too_many, more, submit, share, limits.call_timeout)
         user_of: Callable[[Any], str] = server.callers.name_for_limits
         lasting = partial(Calls, share=share, user_of=user_of, connections=self._per_address)

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from raftkv.common.rpc import StatusCode
 from raftkv.common.rpc.call import AnyCall, at_end, fail_call
 from raftkv.common.rpc.counting.address_limit import AddressLimit
-from raftkv.common.rpc.counting.limits import SMALL_REQUEST_BYTES, TOO_MUCH, GateTicket, LargeRequestLimiter
+from raftkv.common.rpc.counting.limits import SMALL_REQUEST_BYTES, TOO_MUCH, LargeRequestLimiter, Ticket
 from raftkv.common.rpc.counting.reserve import UserReserve
 from raftkv.common.rpc.errors import RpcError, no_effect
 from raftkv.common.rpc.sockets.accounts import Account
@@ -50,7 +50,7 @@ class Calls:
         queue_timeout_s: float = math.inf,
         user_of: Callable[[AnyCall], str] | None = None,
         connections: AddressLimit | None = None,
-        gate: LargeRequestLimiter | None = None,
+        limiter: LargeRequestLimiter | None = None,
     ) -> None:
         """At most `limit` calls are processed at the same time, and `max_waiting` more may wait. `too_many` is the text
         of a refusal. If calls may wait, `submit` gets the function that starts them, and has to call it in the thread
@@ -58,8 +58,8 @@ class Calls:
         of the Raft log, with the replica's lock held. The clients at one IP address may have at most the fraction
         `share` of the waiting calls, or of all calls if none may wait. In that case, `user_of` gives each user a
         `UserReserve`, and `connections` counts the connections that the calls occupy. When its turn has come, a
-        client's request that is not small still has to pass the `gate`."""
-        self._gate = gate
+        client's request that is not small still has to pass the `limiter`."""
+        self._limiter = limiter
         self._limit = limit
         self._too_many = too_many
         self.max_calls = limit + max_waiting
@@ -131,8 +131,8 @@ class Calls:
     def has_to_wait(self, data: bytes, call: AnyCall, handler: Handler) -> bool:
         """Whether the request of an admitted call has to wait. If so, it is passed to `handler` later, by way of
         `submit`, or refused because the node is overloaded."""
-        if self._gate is not None and len(data) > SMALL_REQUEST_BYTES and call.account.is_limited:
-            handler = partial(_pass_gate, self._gate, handler)
+        if self._limiter is not None and len(data) > SMALL_REQUEST_BYTES and call.account.is_limited:
+            handler = partial(_process_when_admitted, self._limiter, handler)
             if not (call in self._waiting and self._keep(call, _Waiting(data, handler, time.monotonic()))):
                 handler(data, call)
             return True
@@ -142,9 +142,9 @@ class Calls:
         """Store a waiting request, or refuse it if too many bytes wait. Returns False if the call's turn has come
         meanwhile."""
         limit = _MAX_WAITING_BYTES
-        if self._gate is not None and len(waiting.data) > SMALL_REQUEST_BYTES:
-            at_gate, queue_limit = self._gate.usage()  # both queues share the gate's limit
-            limit = min(limit, queue_limit - at_gate)
+        if self._limiter is not None and len(waiting.data) > SMALL_REQUEST_BYTES:
+            at_limiter, queue_limit = self._limiter.usage()  # both queues share the limiter's limit
+            limit = min(limit, queue_limit - at_limiter)
         with self._lock:
             if call not in self._waiting:
                 return False
@@ -205,12 +205,12 @@ class Calls:
                 waiting.handler(waiting.data, call)
 
 
-def _pass_gate(gate: LargeRequestLimiter, handler: Handler, data: bytes, call: AnyCall) -> None:
-    """Process a request when the gate admits it. Its ticket is returned at the end of the call."""
-    ticket = GateTicket(len(data), len(data), True, partial(handler, data, call))
-    if not gate.enter(ticket):
+def _process_when_admitted(limiter: LargeRequestLimiter, handler: Handler, data: bytes, call: AnyCall) -> None:
+    """Process a request when the limiter admits it. Its ticket is returned at the end of the call."""
+    ticket = Ticket(len(data), len(data), True, partial(handler, data, call))
+    if not limiter.enter(ticket):
         fail_call(call, no_effect(StatusCode.RESOURCE_EXHAUSTED, TOO_MUCH, _LATER))
         return
-    at_end(call, partial(gate.leave, ticket))
+    at_end(call, partial(limiter.leave, ticket))
     if ticket.is_admitted_at_once:
         handler(data, call)

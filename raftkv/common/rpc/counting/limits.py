@@ -66,7 +66,7 @@ class Arriving:
             self._client_bytes += size * (target.is_limited - source.is_limited)
 
 
-class GateTicket:
+class Ticket:
     """A request's place at the `LargeRequestLimiter`."""
 
     __slots__ = ("buffered", "is_admitted_at_once", "is_complete", "size", "start")
@@ -95,8 +95,8 @@ class Loan:
 class LargeRequestLimiter:
     """Lets the large requests of clients take turns on a node with little memory. Safe from any thread.
 
-    A request passes the gate twice. When its size is known, it needs a ticket to *arrive*. Until then its client has to
-    wait: the flow-control window is not extended, or an HTTP/1.1 connection is not read. The ticket is for the whole
+    A request passes the limiter twice. When its size is known, it needs a ticket to *arrive*. Until then its client has
+    to wait: the flow-control window is not extended, or an HTTP/1.1 connection is not read. The ticket is for the whole
     size, so an admitted request can always finish arriving. The *complete* request of a unary call needs another ticket
     to be processed, which takes several copies of it. Complete requests do not wait for arriving ones, whose clients
     may be slow. Each kind is admitted in order, and is refused only if too many bytes of its kind wait.
@@ -126,7 +126,7 @@ class LargeRequestLimiter:
         """The waiting bytes of the kind that is closer to its limit, and that limit."""
         return max(self._arriving.waiting_bytes, self._complete.waiting_bytes), self.queue_limit()
 
-    def enter(self, ticket: GateTicket) -> bool:
+    def enter(self, ticket: Ticket) -> bool:
         """Admit the request, or let it wait. Returns False if it is refused; otherwise `leave` has to follow."""
         turns = self._complete if ticket.is_complete else self._arriving
         queue_limit = self.queue_limit()
@@ -141,7 +141,7 @@ class LargeRequestLimiter:
                 return False
         return True
 
-    def leave(self, ticket: GateTicket) -> None:
+    def leave(self, ticket: Ticket) -> None:
         """Return the ticket, and admit the requests that fit now. Doing this again has no effect."""
         queue_limit = self.queue_limit()
         admitted = []
@@ -178,7 +178,7 @@ class LargeRequestLimiter:
             self._unlent += loan.size
             loan.size = 0
 
-    def _fits(self, ticket: GateTicket, queue_limit: int) -> bool:
+    def _fits(self, ticket: Ticket, queue_limit: int) -> bool:
         complete = self._complete
         if ticket.is_complete:
             return len(complete.admitted) < _ALWAYS_ADMITTED or complete.bytes + ticket.size <= self.limit
@@ -192,15 +192,15 @@ class _Turns:
     """The tickets of one kind."""
 
     def __init__(self) -> None:
-        self.admitted: set[GateTicket] = set()
-        self.waiting: dict[GateTicket, None] = {}
+        self.admitted: set[Ticket] = set()
+        self.waiting: dict[Ticket, None] = {}
         self.bytes = self.waiting_bytes = 0
 
-    def admit(self, ticket: GateTicket) -> None:
+    def admit(self, ticket: Ticket) -> None:
         self.admitted.add(ticket)
         self.bytes += ticket.size
 
-    def remove(self, ticket: GateTicket) -> None:
+    def remove(self, ticket: Ticket) -> None:
         if ticket in self.admitted:
             self.admitted.remove(ticket)
             self.bytes -= ticket.size
@@ -269,5 +269,5 @@ class Limits:
     """The most calls that a connection may have at the same time."""
     arriving: Arriving
     deadlines: Deadlines
-    gate: LargeRequestLimiter | None = None
+    limiter: LargeRequestLimiter | None = None
     """None on a machine with much memory."""

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple, Protocol
 import h11
 
 from raftkv.common.rpc.connection import ServerConnection
-from raftkv.common.rpc.counting.limits import TOO_MUCH, GateTicket, LargeRequestLimiter
+from raftkv.common.rpc.counting.limits import TOO_MUCH, LargeRequestLimiter, Ticket
 from raftkv.common.rpc.sockets.accounts import Account
 from raftkv.common.rpc.sockets.sources import Source
 
@@ -157,9 +157,9 @@ class Http1Connection:
         request is read."""
         self._response: Response | None = None
         self._at_end: list[Callable[[], None]] = []
-        self._gate = connection.limits.gate
-        self._ticket: GateTicket | None = None
-        """The latest request's place at the gate."""
+        self._limiter = connection.limits.limiter
+        self._ticket: Ticket | None = None
+        """The latest request's place at the limiter."""
         self._is_paused = False
         self._is_half_closed = False
         self._is_last_request = False
@@ -249,9 +249,9 @@ class Http1Connection:
                 headers = dict(event.headers)
                 # With both, a proxy may disagree on where the next request begins (RFC 9112, section 6.1).
                 self._is_last_request = b"content-length" in headers and b"transfer-encoding" in headers
-                if self._gate is not None and not self._is_last_request:
+                if self._limiter is not None and not self._is_last_request:
                     size = int(headers.get(b"content-length", 0))
-                    if size > self._gate.window and not self._take_ticket(self._gate, size):
+                    if size > self._limiter.window and not self._take_ticket(self._limiter, size):
                         return
             elif isinstance(event, h11.Data):
                 self._body += event.data
@@ -260,20 +260,21 @@ class Http1Connection:
                         self._refuse(413, "the request is too large")
                     return
                 # A chunked request does not announce its size, and most are small.
-                gate = self._gate if self._ticket is None else None
-                if gate and len(self._body) > gate.window and not self._take_ticket(gate, self._max_body_bytes):
+                limiter = self._limiter if self._ticket is None else None
+                size = len(self._body)
+                if limiter and size > limiter.window and not self._take_ticket(limiter, self._max_body_bytes):
                     return
             elif isinstance(event, h11.EndOfMessage):
                 self._respond()
 
-    def _take_ticket(self, gate: LargeRequestLimiter, size: int) -> bool:
-        """Queue a large request at the gate, and pause the connection until it is admitted. Returns False if it is
+    def _take_ticket(self, limiter: LargeRequestLimiter, size: int) -> bool:
+        """Queue a large request at the limiter, and pause the connection until it is admitted. Returns False if it is
         refused."""
-        ticket = GateTicket(min(size, self._max_body_bytes), min(size, _PAUSED_BYTES), False, self._resume)
+        ticket = Ticket(min(size, self._max_body_bytes), min(size, _PAUSED_BYTES), False, self._resume)
         with self._lock:
             if self._http.our_state is h11.ERROR:
                 return False  # the client has disconnected
-            if not gate.enter(ticket):
+            if not limiter.enter(ticket):
                 self._refuse(429, f"{TOO_MUCH}; nothing has been done: try again later")
                 return False
             self._ticket = ticket
@@ -288,9 +289,9 @@ class Http1Connection:
                 self._is_paused = False
                 self.connection.set_paused(False)
 
-    def _release(self, ticket: GateTicket | None) -> None:
-        if self._gate is not None and ticket is not None:
-            self._gate.leave(ticket)
+    def _release(self, ticket: Ticket | None) -> None:
+        if self._limiter is not None and ticket is not None:
+            self._limiter.leave(ticket)
 
     def _next_event(self) -> h11.Event | None:
         """Return the next event. None: there is none, and this thread has to stop reading."""

@@ -59,7 +59,7 @@ def transport():
 
 @pytest.fixture
 def node(tmp_path, monkeypatch, transport):
-    for module in ("node", "opening"):
+    for module in ("node", "startup"):
         monkeypatch.setattr(f"raftkv.server.node.{module}.memory_limit", lambda: 256 * MIB)
     monkeypatch.setattr(Headroom, "spare_memory", 0)
     with closing(Members(tmp_path, 1, replace(QUICK, transport=transport))) as members, ExitStack() as stack:

@@ -42,7 +42,7 @@ def parse(words: list[str], environment: dict[str, str] | None = None) -> argpar
 
 def start(directory: Path, fault: str) -> subprocess.Popen[str]:
     """Node 1 of one, with `fault` done to it before it starts."""
-    imports = "import sys, threading, raftkv.tools.daemon.main as node, raftkv.server.node.startup as opening"
+    imports = "import sys, threading, raftkv.tools.daemon.main as node, raftkv.server.node.startup as startup"
     program = f"{imports}\n{fault}\nsys.exit(node.main())"
     return subprocess.Popen(
         [sys.executable, "-c", program, "1", f"127.0.0.1:{free_port()}", "--data-dir", str(directory / "data")],
@@ -57,7 +57,7 @@ def start(directory: Path, fault: str) -> subprocess.Popen[str]:
 FAILING_DISK = """
 def persist(self, *args):
     raise node.StorageError("log-1: input/output error; look after the disk")
-opening.Storage.persist = persist
+startup.Storage.persist = persist
 """
 
 FULL_DISK_WITH_THE_LOG = """
@@ -66,32 +66,32 @@ os.dup2(os.open("/dev/full", os.O_WRONLY), 2)
 def persist(self, *args):
     print("the disk is full", flush=True)
     raise node.StorageError("log-1: no space left on device")
-opening.Storage.persist = persist
+startup.Storage.persist = persist
 """
 
 BUG_IN_A_TURN = """
 def persist(self, *args):
     raise KeyError("oh")
-opening.Storage.persist = persist
+startup.Storage.persist = persist
 """
 
 BROKEN_INVARIANT = """
 def persist(self, *args):
     raise node.InvariantBroken("two leaders")
-opening.Storage.persist = persist
+startup.Storage.persist = persist
 """
 
 NO_MEMORY = """
 def persist(self, *args):
     raise MemoryError
-opening.Storage.persist = persist
+startup.Storage.persist = persist
 """
 
 NO_THREAD = """
 def persist(self, *args):
     threading.stack_size(1 << 50)
     threading.Thread().start()
-opening.Storage.persist = persist
+startup.Storage.persist = persist
 """
 REFUSED = "the system refuses it memory or a thread; raise its limits, such as `ulimit -v`, `-d` or `-u`"
 
@@ -109,7 +109,7 @@ Event.wait = fail_in_the_timer
 BUG_IN_THE_START = """
 def recover(*args, **options):
     raise KeyError("oh")
-opening.Storage = recover
+startup.Storage = recover
 """
 
 
@@ -157,7 +157,7 @@ def test_a_large_ulimit_for_stacks_does_not_use_up_the_address_space(tmp_path: P
 @slow_variants
 def test_signal_during_the_start_stops_the_node_at_once(tmp_path: Path, number: signal.Signals):
     with start(
-        tmp_path, "opening.Storage = lambda *args, **options: (open('recovers', 'w').close(), node.time.sleep(60))"
+        tmp_path, "startup.Storage = lambda *args, **options: (open('recovers', 'w').close(), node.time.sleep(60))"
     ) as process:
         wait_until((tmp_path / "recovers").exists, "the long recovery")
         process.send_signal(number)

@@ -6,70 +6,70 @@ from concurrent.futures import ThreadPoolExecutor
 import grpc
 
 from raftkv.common.rpc.connection import RpcMethod
-from raftkv.common.rpc.counting.limits import GateTicket, LargeRequestLimiter, Loan
+from raftkv.common.rpc.counting.limits import LargeRequestLimiter, Loan, Ticket
 from raftkv.common.rpc.messages import HEAD_BYTES
 from raftkv.common.rpc.server import RpcServer
 from raftkv.common.rpc.sockets.listening import ServerSockets
 from tests.support.processes import wait_until
 
 
-class Gate:
+class Bench:
     def __init__(self):
-        self.gate = LargeRequestLimiter(limit=100, window=10, queue_limit=lambda: 200, submit=lambda start: start())
+        self.limiter = LargeRequestLimiter(limit=100, window=10, queue_limit=lambda: 200, submit=lambda start: start())
         self.started = []
 
     def enter(self, name, size, is_complete=False):
-        ticket = GateTicket(size, size if is_complete else 10, is_complete, lambda: self.started.append(name))
-        if not self.gate.enter(ticket):
+        ticket = Ticket(size, size if is_complete else 10, is_complete, lambda: self.started.append(name))
+        if not self.limiter.enter(ticket):
             return None
         self.started += [name] * ticket.is_admitted_at_once
         return ticket
 
 
 def test_two_requests_of_any_size_are_admitted_and_the_others_follow_in_order():
-    gate = Gate()
-    first, _, _, _ = (gate.enter(name, size) for name, size in zip("abcd", (1000, 1000, 1000, 1), strict=True))
-    assert gate.started == ["a", "b"]
-    gate.gate.leave(first)
-    gate.gate.leave(first)
-    assert gate.started == ["a", "b", "c"]
+    bench = Bench()
+    first, _, _, _ = (bench.enter(name, size) for name, size in zip("abcd", (1000, 1000, 1000, 1), strict=True))
+    assert bench.started == ["a", "b"]
+    bench.limiter.leave(first)
+    bench.limiter.leave(first)
+    assert bench.started == ["a", "b", "c"]
 
 
 def test_complete_requests_do_not_wait_for_arriving_ones_but_hold_them_back():
-    gate = Gate()
-    arriving = [gate.enter("arriving", 1000) for _ in range(2)]
-    complete = [gate.enter("complete", 90, is_complete=True) for _ in range(5)]
-    assert gate.started == ["arriving"] * 2 + ["complete"] * 2
+    bench = Bench()
+    arriving = [bench.enter("arriving", 1000) for _ in range(2)]
+    complete = [bench.enter("complete", 90, is_complete=True) for _ in range(5)]
+    assert bench.started == ["arriving"] * 2 + ["complete"] * 2
     assert [ticket is not None for ticket in complete] == [True] * 4 + [False]
     for ticket in arriving:
-        gate.gate.leave(ticket)
-    gate.enter("later", 20)
-    gate.gate.leave(complete[0])
-    assert gate.started[4:] == ["complete"]
-    gate.gate.leave(complete[1])
-    assert gate.started[4:] == ["complete", "complete", "later"]
+        bench.limiter.leave(ticket)
+    bench.enter("later", 20)
+    bench.limiter.leave(complete[0])
+    assert bench.started[4:] == ["complete"]
+    bench.limiter.leave(complete[1])
+    assert bench.started[4:] == ["complete", "complete", "later"]
 
 
 def test_loans_share_an_allowance_and_shrink_only_by_what_has_arrived():
-    gate = Gate().gate
+    limiter = Bench().limiter
     first, second = Loan(), Loan()
-    assert [gate.resize(first, size, now=0) for size in (10, 30, 90)] == [20, 60, 20]
-    assert gate.resize(second, 1000, now=0) == 50
-    assert gate.resize(first, 1000, now=0) == -25
-    assert gate.resize(first, 5, now=60) == -5  # it has been silent
-    gate.repay(first)
-    assert gate.resize(second, 1000, now=0) == 50
+    assert [limiter.resize(first, size, now=0) for size in (10, 30, 90)] == [20, 60, 20]
+    assert limiter.resize(second, 1000, now=0) == 50
+    assert limiter.resize(first, 1000, now=0) == -25
+    assert limiter.resize(first, 5, now=60) == -5  # it has been silent
+    limiter.repay(first)
+    assert limiter.resize(second, 1000, now=0) == 50
 
 
 def test_slow_streams_leave_the_allowance_to_a_busy_one():
     window = 64 << 10
-    gate = LargeRequestLimiter(4 << 20, window, lambda: 0, lambda start: start())
+    limiter = LargeRequestLimiter(4 << 20, window, lambda: 0, lambda start: start())
     slow, busy = [Loan() for _ in range(50)], Loan()
     for minute in range(1, 61):
         for loan in slow:
-            gate.resize(loan, (window + loan.size) // 2, now=60 * minute)
+            limiter.resize(loan, (window + loan.size) // 2, now=60 * minute)
     for round_trip in range(10):
-        gate.resize(busy, window + busy.size, now=3600 + 0.06 * round_trip)
+        limiter.resize(busy, window + busy.size, now=3600 + 0.06 * round_trip)
     assert busy.size > 3 << 20
 
 
@@ -93,12 +93,12 @@ def test_streams_whose_receivers_hold_requests_of_mixed_sizes_all_finish():
     print("seed", seed)
     choose = random.Random(seed).choice
     bugs = []
-    gate = LargeRequestLimiter(1 << 20, 1 << 16, lambda: 1 << 20, lambda work: server.default_loop.submit(work))
+    limiter = LargeRequestLimiter(1 << 20, 1 << 16, lambda: 1 << 20, lambda work: server.default_loop.submit(work))
     method = lambda _: RpcMethod(Holding, server.default_loop)  # noqa: E731
     sockets = ServerSockets()
     address = f"127.0.0.1:{sockets.listen('127.0.0.1:0')}"
     server = RpcServer(
-        sockets, method, bugs.append, bugs.append, 8 << 20, 100, 100, run_queued=lambda: None, limiter=gate
+        sockets, method, bugs.append, bugs.append, 8 << 20, 100, 100, run_queued=lambda: None, limiter=limiter
     )
     server.start()
     sizes = [[choose([0, 9, 30_000, 65_531, 65_532, 70_000, 400_000]) for _ in range(30)] for _ in range(10)]
@@ -106,7 +106,9 @@ def test_streams_whose_receivers_hold_requests_of_mixed_sizes_all_finish():
         with ThreadPoolExecutor(1) as later, grpc.insecure_channel(address) as channel:
             calls = [channel.stream_stream("/Test/Holding")(map(bytes, each), 60) for each in sizes]
             assert [[*map(int, call)] for call in calls] == sizes
-        wait_until(lambda: server.usage()["arriving_bytes"][0] == gate.usage()[0] == 0, "nothing is counted any more")
+        wait_until(
+            lambda: server.usage()["arriving_bytes"][0] == limiter.usage()[0] == 0, "nothing is counted any more"
+        )
     finally:
         server.go_away()
         server.close()

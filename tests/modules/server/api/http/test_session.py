@@ -17,7 +17,7 @@ class Connection:
     common_name = ""
     source = Source("")
     is_going_away = False
-    limits = SimpleNamespace(gate=None)
+    limits = SimpleNamespace(limiter=None)
 
     def __init__(self):
         self.done = []
