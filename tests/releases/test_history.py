@@ -1,4 +1,4 @@
-"""The history has the commits that the compatibility tests run, and the tags of CONTRIBUTING.md keep them."""
+"""The history has the commits that the compatibility tests run, and the tags of releasing.md keep them."""
 
 import re
 import shutil
@@ -28,7 +28,7 @@ def test_commit_that_the_check_does_not_know_is_refused(tmp_path):
 def test_commands_tag_each_release_that_was_made_without_a_tag():
     if not all(map(has_commit, COMMITS)):
         pytest.skip("this checkout lacks the releases' commits")
-    tags = dict(re.findall(r"(?m)^git tag v(\S+) (\w+)$", (ROOT / "CONTRIBUTING.md").read_text()))
+    tags = dict(re.findall(r"(?m)^git tag v(\S+) (\w+)$", (ROOT / "docs/maintaining/releasing.md").read_text()))
     versions = re.findall(r"(?m)^(?:##|\|) (\d+\.\d+\.\d+)", (ROOT / "CHANGELOG.md").read_text())
     assert [*reversed(tags)] == versions[versions.index("1.10.0") :]
     assert tags == RELEASES
