@@ -30,7 +30,7 @@ LAST_RELEASE = RELEASES["1.10.0"]
 """The only release whose nodes and programs must work with this version. Of the others, only the data must."""
 FIRST_RELEASES = ["1323f259ac87", "bc0742b1ed42"]
 """Two earlier releases that were also called 0.1.0, each with formats of its own."""
-FROZEN_MACHINES = {8: "bc5b2ae89efc", 9: "9ffadf2e1d0d", 10: "69e10ffb7c1d"}
+FROZEN_MACHINES = {8: "bc5b2ae89efc", 9: "9ffadf2e1d0d", 10: "69e10ffb7c1d", 11: "75ad5faa2018"}
 """For each version of the state machine, the commit since which its operations must not change."""
 COMMITS = [*dict.fromkeys([*FIRST_RELEASES, *RELEASES.values(), *FROZEN_MACHINES.values()])]
 """All commits that tests may run."""
@@ -76,5 +76,6 @@ def copy_for(release, program):
 if __name__ == "__main__" and (missing := [commit for commit in COMMITS if not has_commit(commit)]):
     sys.exit(
         f"the compatibility tests need commits that this checkout lacks ({' '.join(missing)}): run `git fetch --tags`, "
-        'in a shallow clone with --unshallow, or see "Tagging the earlier releases" in CONTRIBUTING.md'
+        'in a shallow clone with --unshallow, or see "Tagging the earlier releases" in '
+        "docs/maintaining/releasing.md"
     )
