@@ -142,6 +142,14 @@ def test_services_and_apis_do_not_import_the_client() -> None:
     assert importers(("server/services", "server/api"), "client") == set()
 
 
+def test_only_the_proposer_begins_linearizable_reads() -> None:
+    """A read that went past it would miss the quorum's confirmation, and wait for a round of heartbeats."""
+    paths = [path for path in MODULES if is_in(folder_of(path), "server/services", "server/api")]
+    query = "raftkv.core.replica.inputs.Query"
+    found = [path.name for path in paths if query in imported_names(path.read_text("utf-8"), folder_of(path))]
+    assert found == ["proposer.py"]
+
+
 def test_nothing_imports_the_lab_which_runs_a_users_code() -> None:
     assert importers(tuple(folder for folder in LAYERS[""] if folder != "lab"), "lab") == set()
 

@@ -3,8 +3,11 @@
 import time
 from types import SimpleNamespace
 
+import pytest
+
 from raftkv.common.protocol.operations import Code, Operation, Result, Status, decode_batch
-from raftkv.core.replica.inputs import Applied, NotLeader, Served
+from raftkv.core.raft.types import EntryKind, Proposal
+from raftkv.core.replica.inputs import Applied, NotLeader, Refused, Served, Unknown
 from raftkv.server.services import failures
 from raftkv.server.services.requests.proposer import Proposer
 from tests.support.compiled import plain_only
@@ -81,6 +84,37 @@ def test_writes_that_arrive_together_share_an_entry():
     assert keys_of(host.writes) == [[b"a", b"b"], [b"c"], [b"d", b"e"], [b"f"]]
     host.writes[0].caller.respond(Applied([Result(Status.DONE, 1), Result(Status.DONE, 2)]))
     assert outcomes == [(b"a", Result(Status.DONE, 1)), (b"b", Result(Status.DONE, 2))]
+
+
+def test_round_includes_the_collected_writes():
+    host, rounds = Leader(), []
+    host.run_queued = lambda: rounds.append(keys_of(host.writes))
+    proposer = Proposer(host, Forwarded(), 10.0)
+    proposer.write(put(b"a"), 0, lambda _: None)
+    proposer.run_round()
+    assert rounds == [[[b"a"]]]
+
+
+@pytest.mark.parametrize(
+    ("outcome", "of_write", "of_own_entry"),
+    [
+        (Applied([Result(Status.DONE)]), [Result(Status.DONE)], [None]),
+        (NotLeader(2), [], [failures.LEADER_CHANGED]),
+        (Refused("no majority", try_again=True), [failures.NOT_STORABLE], [failures.TIMED_OUT_LEADER_LOST]),
+        (Unknown("stepped down"), [failures.TIMED_OUT_LEADER_LOST], [failures.TIMED_OUT_LEADER_LOST]),
+    ],
+)
+def test_outcome_of_a_write_and_of_the_members_own_entry(outcome, of_write, of_own_entry):
+    host, link, written, proposed = Leader(), Forwarded(), [], []
+    proposer = Proposer(host, link, 10.0)
+    proposer.write(put(b"a"), 0, written.append)
+    proposer.flush()
+    proposer.propose_in_term(Proposal(EntryKind.RENEWALS, b""), host.term, [proposed.append])
+    for write in host.writes:
+        write.caller.respond(outcome)
+    assert written == of_write
+    assert proposed == of_own_entry
+    assert link.keys == ([] if of_write else [b"a"])
 
 
 def test_follower_acknowledges_no_write_once_no_majority_can_store_it():
