@@ -18,8 +18,8 @@ from raftkv.common.protocol.founding import AWAITS_INIT, AWAITS_USERS
 from raftkv.server.api.http.gateway import PATHS
 from raftkv.server.api.state_gate import KINDS
 from raftkv.server.config import load_config
-from raftkv.server.node.joining import RemotePeers
 from raftkv.server.node.tls import server_tls
+from raftkv.server.peers.bootstrap.drivers.joining import RemotePeers
 from raftkv.server.services.admission.states import Kind
 from raftkv.testing import RaftCluster
 from raftkv.tools.deploy import init as command

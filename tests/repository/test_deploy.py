@@ -12,8 +12,8 @@ from raftkv.common.protocol.addresses import parse_members
 from raftkv.common.system.units import parse_bytes
 from raftkv.server.config import load_config
 from raftkv.server.config.memory import memory_needed
-from raftkv.server.node.discovery import find_id
 from raftkv.server.node.ports import plan_ports
+from raftkv.server.peers.bootstrap.auto_id import find_id
 from raftkv.tools.daemon.arguments import AUTO, parse_arguments
 from tests.support.pods import DEPLOY, IMAGE, environment_of, pod_in
 from tests.support.processes import ROOT

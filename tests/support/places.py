@@ -1,6 +1,6 @@
 """Asks real members for a node's place, as a node does that starts."""
 
-from raftkv.server.node.joining import RemotePeers
+from raftkv.server.peers.bootstrap.drivers.joining import RemotePeers
 from raftkv.server.peers.bootstrap.start import decide_start
 from raftkv.server.peers.bootstrap.types import CommandLine, Place
 

@@ -15,12 +15,12 @@ from raftkv.core.replica.replica import Replica, ReplicaStatus
 from raftkv.core.storage.interface import LogStorage
 from raftkv.server.config import NodeConfig
 from raftkv.server.node import start_and_stop
-from raftkv.server.node.monitors.wait_log import WaitLog, describe_wait
 from raftkv.server.peers.bootstrap.cluster_identity import ClusterIdentity
 from raftkv.server.peers.bootstrap.types import Action, State
 from raftkv.server.peers.registry import PeerRegistry
 from raftkv.server.peers.transport import status_poll
 from raftkv.server.peers.transport.control_stream import PING_INTERVAL_S
+from raftkv.server.peers.wait_log import WaitLog, describe_wait
 from raftkv.server.services.server import Server
 from raftkv.wire import raft_pb2 as wire
 

@@ -14,7 +14,7 @@ from typing import Final
 
 from raftkv.client.errors import NotApplied
 from raftkv.core.replica.replica import ReplicaStatus
-from raftkv.server.node.joining import RemotePeers
+from raftkv.server.peers.bootstrap.drivers.joining import RemotePeers
 from raftkv.server.peers.membership import Membership
 from raftkv.server.peers.transport.status_poll import status_for_peers
 

@@ -16,7 +16,7 @@ from typing import Final
 
 from raftkv.common.protocol.addresses import AddressError, parse_members
 from raftkv.server.config import list_settings
-from raftkv.server.node.discovery import find_id
+from raftkv.server.peers.bootstrap.auto_id import find_id
 from raftkv.tools.console.arguments import Parser, WrongUsage, from_variable, member_id, path, version
 
 AUTO: Final = -1

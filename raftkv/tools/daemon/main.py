@@ -44,12 +44,12 @@ from raftkv.core.storage.disk import OS_DISK
 from raftkv.core.storage.interface import DirectoryMoved, Identity, MustRestart, StorageError
 from raftkv.core.storage.replacement import complete_replacement
 from raftkv.server.config import ConfigError, NodeConfig, load_config, unusual
-from raftkv.server.node.discovery import find_address
 from raftkv.server.node.monitors.deployment import container_warnings
 from raftkv.server.node.node import NodeRuntime
 from raftkv.server.node.sizing.memory_release import reserve_pools
 from raftkv.server.node.startup import Start, build_node, check_fallbacks, locate
 from raftkv.server.node.tls import check_members_can_connect, missing_tls, server_tls
+from raftkv.server.peers.bootstrap.auto_id import find_address
 from raftkv.server.peers.bootstrap.start import is_former_list
 from raftkv.server.peers.bootstrap.types import CannotJoin, Misplaced, NoMajority, NotAMember, State
 from raftkv.server.peers.membership import digest_of

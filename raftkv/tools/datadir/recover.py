@@ -41,9 +41,9 @@ from raftkv.core.storage.interface import Identity, StorageError
 from raftkv.core.storage.replacement import locked, member_files, replace_files
 from raftkv.core.storage.superseded import SUPERSEDED
 from raftkv.server.config import ConfigError, NodeConfig, load_config
-from raftkv.server.node.discovery import find_address, find_id
-from raftkv.server.node.joining import RemotePeers
 from raftkv.server.node.tls import member_tls, server_tls
+from raftkv.server.peers.bootstrap.auto_id import find_address, find_id
+from raftkv.server.peers.bootstrap.drivers.joining import RemotePeers
 from raftkv.server.peers.bootstrap.lineage import (
     Lineage,
     check_recovery,

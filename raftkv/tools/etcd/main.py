@@ -21,10 +21,10 @@ from raftkv.core.storage.disk import disk_errors
 from raftkv.core.storage.interface import Identity, StorageError
 from raftkv.core.storage.replacement import complete_replacement
 from raftkv.server.config import ConfigError, NodeConfig
-from raftkv.server.node.joining import RemotePeers
 from raftkv.server.node.node import NodeRuntime
 from raftkv.server.node.startup import storing_refusal
 from raftkv.server.node.tls import server_tls
+from raftkv.server.peers.bootstrap.drivers.joining import RemotePeers
 from raftkv.server.peers.bootstrap.member_ids import MemberArguments, identify_again
 from raftkv.server.peers.bootstrap.types import REMOVED, State, Stop
 from raftkv.server.peers.membership import hash_token

@@ -16,7 +16,7 @@ from raftkv.client.errors import NotApplied
 from raftkv.core.storage.data_directory import DataDirectory
 from raftkv.core.storage.interface import Damaged, Identity, StorageError
 from raftkv.core.storage.metadata import decode_identity
-from raftkv.server.node import joining
+from raftkv.server.peers.bootstrap.drivers import joining
 from raftkv.server.peers.bootstrap.start import decide_repair, decide_start
 from raftkv.server.peers.bootstrap.types import CannotJoin, CommandLine, Place
 from raftkv.server.peers.membership import Membership, digest_of, members_to_wire

@@ -13,7 +13,7 @@ from raftkv import Client
 from raftkv.common.rpc import stream
 from raftkv.common.rpc.sockets.connecting import connect
 from raftkv.common.rpc.tls.client import ClientTls
-from raftkv.server.node import joining
+from raftkv.server.peers.bootstrap.drivers import joining
 from raftkv.server.peers.bootstrap.start import decide_repair
 from raftkv.server.peers.bootstrap.types import CannotJoin, CommandLine
 from raftkv.tools.doctor.diagnosis import diagnose

@@ -19,7 +19,7 @@ from raftkv.common.rpc.sockets.listening import show_host
 from raftkv.common.system import clock
 from raftkv.core.raft.core import Raft
 from raftkv.core.raft.reachability import is_leader_unreachable
-from raftkv.server.node.monitors.wait_log import WaitLog
+from raftkv.server.peers.wait_log import WaitLog
 
 _LOOKUP_INTERVAL_S: Final = 5.0
 """The time until the first lookup, which an ordinary election does not reach, and between two lookups."""

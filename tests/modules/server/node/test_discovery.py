@@ -8,8 +8,8 @@ import pytest
 
 from raftkv import Client
 from raftkv.common.protocol.addresses import AddressError, parse_members
-from raftkv.server.node.discovery import find_id
-from raftkv.server.node.joining import RemotePeers
+from raftkv.server.peers.bootstrap.auto_id import find_id
+from raftkv.server.peers.bootstrap.drivers.joining import RemotePeers
 from raftkv.server.peers.bootstrap.types import CannotJoin
 from tests.support.nodes import QUICK, STEADY, Members
 from tests.support.places import place_of_founder
@@ -87,7 +87,7 @@ def test_members_without_a_leader_know_who_was_added_again(tmp_path, monkeypatch
     def search_briefly(*arguments, **options):
         """The same limit applies to the members' statuses, which must not be missed."""
         with monkeypatch.context() as patch:
-            patch.setattr("raftkv.server.node.joining.FIRST_TIME_S", 0.5)
+            patch.setattr("raftkv.server.peers.bootstrap.drivers.joining.FIRST_TIME_S", 0.5)
             return search(*arguments, **options)
 
     search = RemotePeers.leader

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from raftkv.core.storage.interface import Identity
-from raftkv.server.node import joining
+from raftkv.server.peers.bootstrap.drivers import joining
 from raftkv.server.peers.bootstrap.types import CannotJoin, Place
 from tests.support.fake_cluster import FakeCluster
 from tests.support.long_tests import quick_test, slow_test

@@ -21,7 +21,7 @@ from raftkv.core.storage import Storage
 from raftkv.core.storage.data_directory import read_identity
 from raftkv.core.storage.disk import OS_DISK
 from raftkv.core.storage.replacement import complete_replacement
-from raftkv.server.node.joining import RemotePeers
+from raftkv.server.peers.bootstrap.drivers.joining import RemotePeers
 from raftkv.tools.datadir import main as admin
 from raftkv.tools.datadir import recover
 from raftkv.tools.datadir.restore import read_survivor

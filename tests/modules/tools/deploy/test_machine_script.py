@@ -10,7 +10,7 @@ import pytest
 from raftkv.client.administration import ClusterMember, NodeStatus
 from raftkv.client.failures import CONNECTION_REFUSED
 from raftkv.common.protocol import node_status
-from raftkv.server.node import joining
+from raftkv.server.peers.bootstrap.drivers import joining
 from raftkv.server.peers.bootstrap.types import CannotJoin
 from raftkv.tools.daemon.main import NodeProgram, _refusal, _ReplayProgress
 from raftkv.tools.daemon.node_log import JsonLog, TextLog

@@ -1,4 +1,4 @@
-"""Asks the members of a cluster on behalf of a node that starts. peers/bootstrap/ decides with their responses."""
+"""Asks the members of a cluster on behalf of a node that starts. ../start.py decides with their responses."""
 
 from __future__ import annotations
 

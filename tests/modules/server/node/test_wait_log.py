@@ -9,8 +9,8 @@ from raftkv.common.rpc import StatusCode
 from raftkv.common.rpc.errors import RpcError
 from raftkv.core.raft.types import Configuration
 from raftkv.core.replica.replica import ReplicaStatus
-from raftkv.server.node.monitors import wait_log
-from raftkv.server.node.monitors.wait_log import WaitLog, describe_wait
+from raftkv.server.peers import wait_log
+from raftkv.server.peers.wait_log import WaitLog, describe_wait
 from raftkv.wire.raft_pb2 import DiskStatus, StatusReply
 from tests.support.processes import wait_until
 
