@@ -175,6 +175,14 @@ def test_browser_without_scripts_says_what_is_missing(new_page, tmp_path):
     assert "This page needs JavaScript" in page.run("document.body.innerText")
 
 
+@pytest.mark.parametrize(("duration", "way"), [(0.5, "under its lease"), (0, "confirmed by a majority")])
+def test_details_say_which_way_the_leader_reads(show, duration, way):
+    leader = member(1, role="leader", lease_duration=duration, lease_reason="LEASES says so")
+    page = show(moment(1, [leader, member(2)], []))
+    page.run("raft.select({member: 1})")
+    assert f"{way}, since LEASES says so" in page.run("document.getElementById('details').textContent")
+
+
 def test_text_of_users_is_escaped(show):
     markup = "<img src=x onerror=\"document.title='bad'\"><b>x</b>"
     members = [member(1, address=markup, state="unreachable", error=markup), member(2)]

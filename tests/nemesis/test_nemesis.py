@@ -37,7 +37,10 @@ from tests.support.ways import Futures, Tasks
 FAULTS = ["kill the leader", "pause the leader", "kill all", "part the leader", "reset"]
 RUNS = {
     "test_a_run_with_kills_pauses_and_partitions_ends_well": [
-        *("--network", "proxy", "--minutes", "0.25", "--only", *FAULTS),
+        *("--network", "proxy", "--leases", "auto", "--minutes", "0.25", "--only", *FAULTS),
+    ],
+    "test_a_run_whose_reads_a_quorum_confirms_ends_well": [
+        *("--network", "proxy", "--leases", "off", "--nodes", "3", "--minutes", "0.15", "--only", *FAULTS),
     ],
     "test_a_run_with_nodes_of_both_transports_ends_well": [
         *("--network", "proxy", "--nodes", "3", "--grpcio", "2", "--minutes", "0.25", "--only", *FAULTS),
@@ -120,6 +123,14 @@ def test_a_run_with_kills_pauses_and_partitions_ends_well(
     given_up = {operation.client.partition("-")[0] for operation in history if operation.note == GIVEN_UP}
     assert given_up == {"futures", "tasks"}
     assert (run_of_its_own.kept / "plot.svg").read_text().startswith("<svg")
+    assert "serves reads under a lease" in (run_of_its_own.kept / "node-1.log").read_text()
+
+
+@merge_test
+@pytest.mark.alone
+def test_a_run_whose_reads_a_quorum_confirms_ends_well(run_of_its_own: NemesisRun) -> None:
+    assert "ALL IS WELL" in run_of_its_own.said()
+    assert "lets a majority confirm each read" in (run_of_its_own.kept / "node-1.log").read_text()
 
 
 @pytest.mark.alone

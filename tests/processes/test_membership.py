@@ -87,9 +87,10 @@ def recorded_load(addresses: Sequence[str]) -> Iterator[Recorder]:
 
 
 @long_test
-def test_all_members_are_replaced_without_a_failed_call(make_cluster: MakeCluster) -> None:
+@pytest.mark.parametrize("leases", ["on", "off"])
+def test_all_members_are_replaced_without_a_failed_call(make_cluster: MakeCluster, leases: str) -> None:
     """All founding members are replaced one by one, the leader too, while clients work. No read is stale."""
-    cluster: Cluster = make_cluster(size=3)
+    cluster: Cluster = make_cluster(size=3, settings={"LEASES": leases})
     cluster.start()
     with cluster.client() as client, recorded_load(cluster.addresses) as recorder:
         cluster.join(client)

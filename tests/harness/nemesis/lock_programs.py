@@ -30,7 +30,7 @@ class Program:
         self.name = name
         self.log = directory / f"{name}.log"
         self.errors = directory / f"{name}.errors"
-        self._command = [sys.executable, "-m", f"tests.nemesis.{module}", name, str(self.log), *addresses]
+        self._command = [sys.executable, "-m", f"tests.harness.nemesis.{module}", name, str(self.log), *addresses]
         self._process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:

@@ -161,9 +161,11 @@ class Run:
         grpcio: int = 0,
         lasting: Conditions | None = None,
         has_sickness: bool = False,
+        leases: str = "auto",
     ) -> None:
         """`only`: the run has only faults with one of these words in their names; empty: all faults. `grpcio`:
-        so many nodes use this transport."""
+        so many nodes use this transport. `leases`: their setting LEASES."""
+        self._leases = leases
         self._grpcio = grpcio
         self._lasting = lasting or Conditions()
         self._has_sickness = has_sickness
@@ -291,8 +293,9 @@ class Run:
         if self._lasting:
             cluster.configure(SETTINGS | conditions.prepare(cluster, on_grpcio=self._grpcio > 0))
         launcher = cluster.launcher
-        on_grpcio = ["env", "RAFTKV_TRANSPORT=grpcio"]
-        cluster.launcher = lambda node: [*launcher(node), *(on_grpcio if node.id <= self._grpcio else ())]
+        on_builtin = ["env", f"RAFTKV_LEASES={self._leases}"]
+        on_grpcio = [*on_builtin, "RAFTKV_TRANSPORT=grpcio"]
+        cluster.launcher = lambda node: [*launcher(node), *(on_grpcio if node.id <= self._grpcio else on_builtin)]
         if sandbox.is_inside():
             for node in cluster.nodes:
                 faults.mount_disk(node)
@@ -420,7 +423,10 @@ def main(argv: Sequence[str] | None = None) -> int:
     seed = arguments.seed if arguments.seed is not None else random.SystemRandom().randrange(1 << 32)
     directory = arguments.out or Path(tempfile.mkdtemp(prefix="raftkv-nemesis-"))
     directory.mkdir(parents=True, exist_ok=True)
-    nodes = f"--nodes {arguments.nodes}" + (f" --grpcio {arguments.grpcio}" if arguments.grpcio else "")
+    leases = arguments.leases or ("off" if seed % 2 else "on")
+    nodes = f"--leases {leases} --nodes {arguments.nodes}" + (
+        f" --grpcio {arguments.grpcio}" if arguments.grpcio else ""
+    )
     nodes += f" --lasting {arguments.lasting}" if arguments.lasting else ""
     nodes += " --users" if arguments.users else ""
     nodes += " --service" * arguments.service + " --sick" * arguments.sick + " --secured" * arguments.secured
@@ -436,6 +442,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         arguments.grpcio,
         arguments.lasting,
         arguments.sick,
+        leases,
     )
     try:
         return 0 if run.carry_out() else 1
@@ -459,6 +466,9 @@ def _parse(words: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--seed", type=int, help="of the schedule of faults (default: a random one)")
     parser.add_argument("--nodes", type=int, default=5, choices=range(3, 8), metavar="N", help="3 to 7 (default: 5)")
     parser.add_argument("--grpcio", type=int, default=0, metavar="N", help="nodes 1 to N use grpcio (default: none)")
+    parser.add_argument(
+        "--leases", choices=["auto", "on", "off"], help="the setting LEASES (default: on for an even seed, else off)"
+    )
     parser.add_argument("--only", nargs="+", default=[], metavar="WORD", help="faults with one of these in their names")
     parser.add_argument(
         "--lasting",

@@ -285,6 +285,19 @@ def test_leader_without_leases_asks_for_no_promise() -> None:
     assert len(only(AppendEntries, asked)) == 2
 
 
+def test_leader_that_gives_up_its_lease_holds_none_again_and_asks_for_no_promise() -> None:
+    lone = LoneMember()
+    lone.serve()
+
+    lone.raft.give_up_lease("a test")
+    assert not lone.has_lease()
+    sent = lone.wait(HEARTBEAT)
+    lone.step(lone.ack(2), lone.ack(3))
+
+    assert not lone.has_lease()
+    assert {m.lease_duration_ms for m in only(AppendEntries, sent)} == {0}
+
+
 def test_append_entries_has_the_lease_duration() -> None:
     lone = LoneMember(config=Config(lease_duration=0.25))
     sent = lone.lead()

@@ -528,6 +528,15 @@ def test_speed_of_clocks_does_not_matter_without_leases():
     assert findings(seen) == []
 
 
+def test_lease_and_speed_of_clocks_do_not_matter_where_a_quorum_confirms_reads():
+    seen = cluster()
+    move_apart(seen, 0.35)
+    change_clock(speed=1.05)(seen)
+    for member in seen:
+        member.reply.reads = "quorum"
+    assert findings(seen) == []
+
+
 def test_step_of_a_coarse_clock_does_not_count_as_a_difference_in_speed(monkeypatch):
     seen = cluster()
     change_clock(speed=1.05)(seen)

@@ -38,6 +38,15 @@ def test_default_of_client_certs_differs_from_the_former_one_only_with_a_ca(tmp_
     assert differences(ca, ca | optional, second_version="1.10.0") == []
 
 
+def test_leases_are_compared_with_the_switch_of_1_10_0():
+    """The third member is like one of 1.10.0 with LEASES = on."""
+    on, off = {"leases": "on"}, {"leases": "off"}
+    assert differences({}, {}) == []
+    assert differences(on, on) == []
+    assert differences({}, on) == ["LEASES differs: member 1 has auto, member 2 has on"]
+    assert differences(off, on) == ["LEASES differs: member 1 has off, member 2 has on, member 3 has the default"]
+
+
 @pytest.mark.parametrize(
     ("name", "one", "other"),
     [

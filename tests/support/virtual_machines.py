@@ -1,0 +1,46 @@
+"""Nodes that behave as on a virtual machine, whatever machine runs the tests."""
+
+from __future__ import annotations
+
+import struct
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from tests.support.processes import Cluster, Node
+
+_PROGRAM = """
+import mmap, struct, sys, time
+with open(f"paused-{{sys.argv[1]}}", "rb") as file:
+    paused = mmap.mmap(file.fileno(), 8, access=mmap.ACCESS_READ)
+def stopped(clock):
+    return lambda *which: clock(*which) - struct.unpack("d", paused)[0]
+for name in {{"clock_gettime", "monotonic", "time"}} & {{*vars(time)}}:
+    setattr(time, name, stopped(getattr(time, name)))
+
+from raftkv.common.system import machine
+machine.is_physical = lambda: False
+if {has_own_machine}:
+    machine.machine_id = sys.argv[1].encode
+
+from raftkv.tools.daemon.main import main
+sys.exit(main())
+"""
+
+
+def virtualize(cluster: Cluster, has_own_machines: bool = False) -> None:
+    """Call this before the nodes start. With `has_own_machines`, each node reports a machine of its own."""
+    cluster.program = ["-c", _PROGRAM.format(has_own_machine=has_own_machines)]
+    for node in cluster.nodes:
+        (cluster.directory / f"paused-{node.id}").write_bytes(bytes(8))
+
+
+@contextmanager
+def paused_by_hypervisor(cluster: Cluster, node: Node) -> Iterator[None]:
+    """Pause the node, so that its clocks skip the time of the block. This works once for each node."""
+    node.pause()
+    began = time.monotonic()
+    yield
+    with (cluster.directory / f"paused-{node.id}").open("r+b") as file:
+        file.write(struct.pack("d", time.monotonic() - began))
+    node.resume()
