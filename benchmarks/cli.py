@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks import ROOT, machine, programs, report
-from benchmarks.clusters import MEMBERS, Cluster, Etcd, PySyncObj, Raftkv, raftkv_label
+from benchmarks.clusters import LIKE_ETCD, MEMBERS, Cluster, Etcd, PySyncObj, Raftkv, raftkv_label
 from benchmarks.command import chosen_packages, run_command, say
 from benchmarks.rounds import run_round
 from benchmarks.rows import Round, Row, pool
@@ -104,7 +104,7 @@ def _systems(options: argparse.Namespace) -> list[System]:
     for package in options.package:
         label = raftkv_label(package)
         label += f" ({package})" * any(system.label == label for system in systems)
-        systems.append(System("ours", label, partial(Raftkv, package=package)))
+        systems.append(System("ours", label, partial(Raftkv, package=package, settings=LIKE_ETCD)))
     against = options.against or ["etcd"]
     if "etcd" in against:
         if etcd := options.etcd or programs.find_etcd():

@@ -18,6 +18,8 @@ from raftkv.tools.local.process import START_SECONDS, wait_until
 from tests.support.standalone import NODE, StandaloneCluster, tied_to_this_process
 
 MEMBERS: Final = 3
+LIKE_ETCD: Final = {"LEASES": "off"}
+"""raftkv's settings beside etcd, which confirms each read with a quorum. On loopback, the default would use a lease."""
 
 AnyCluster = TypeVar("AnyCluster", bound="Cluster")
 

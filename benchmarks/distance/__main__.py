@@ -1,4 +1,4 @@
-"""Measures raftkv and etcd with default settings at several round trips, and prints a table in Markdown.
+"""Measures raftkv (with LEASES = off) and etcd at several round trips, and prints a table in Markdown.
 
 With the rights for network namespaces, the members' own TCP meets the delay. Otherwise proxies delay the bytes, which
 hides TCP's windows. Exit status 0: everything was measured. 1: something failed. 2: wrong usage.
@@ -62,7 +62,7 @@ def _parse(words: Sequence[str]) -> argparse.Namespace:
 
 def _run(options: argparse.Namespace, directory: Path) -> int:
     package, began = options.package.resolve(), time.monotonic()
-    systems: dict[str, list[object]] = {raftkv_label(package): raftkv_etcd(package)}
+    systems: dict[str, list[object]] = {raftkv_label(package): ["env", "RAFTKV_LEASES=off", *raftkv_etcd(package)]}
     if not options.alone:
         if not (etcd := options.etcd or programs.find_etcd()):
             raise RuntimeError(f"etcd is not installed: {programs.INSTALL}, or use --alone")

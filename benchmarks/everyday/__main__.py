@@ -10,6 +10,7 @@ Exit status 0: no call has failed. 1: something failed. 2: wrong usage.
 from __future__ import annotations
 
 import argparse
+import os
 import sys
 import tempfile
 from collections.abc import Sequence
@@ -42,6 +43,12 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
         metavar="DIRECTORY",
         help="measure the nodes and clients installed there. production: repeat it for a table each; packages: twice",
     )
+    parser.add_argument(
+        "--leases",
+        choices=("off", "on"),
+        default="off",
+        help="the nodes' setting LEASES; default: %(default)s, since members on virtual machines use no lease",
+    )
     parser.add_argument("--sync-ms", type=int, help="with --only packages: add this delay to each sync")
     for name, default, what in (
         ("runs", 1, "of each comparison; the one with the median ratio is shown"),
@@ -73,6 +80,8 @@ def _measure(options: argparse.Namespace) -> int:
         return any(text in row for text in options.rows)
 
     print(machine.description(Path(tempfile.gettempdir())))
+    print(f"LEASES = {options.leases}")
+    os.environ["RAFTKV_LEASES"] = options.leases  # the nodes inherit it
     failed = 0
     if "production" in options.only:
         failed += production.compare(is_chosen, options.package, options.blocking, options.seconds, options.runs)

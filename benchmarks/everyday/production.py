@@ -8,6 +8,7 @@ followed by WAIT for one of them.
 from __future__ import annotations
 
 import importlib.util
+import os
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
@@ -109,7 +110,9 @@ def _start(stack: ExitStack, forms: Mapping[str, Path], processes: int) -> dict[
 
 
 def start_cluster(stack: ExitStack, directory: Path, package: Path) -> SecuredCluster:
-    cluster = stack.enter_context(SecuredCluster(directory))
+    # Unlike the other clusters, this one does not inherit the variable.
+    settings = {"LEASES": os.environ.get("RAFTKV_LEASES", "off")}
+    cluster = stack.enter_context(SecuredCluster(directory, settings=settings))
     for node in cluster.nodes:
         node.source = package
     cluster.start()

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks import ROOT, machine, programs
-from benchmarks.clusters import Etcd, EtcdApiCluster, Raftkv, raftkv_label
+from benchmarks.clusters import LIKE_ETCD, Etcd, EtcdApiCluster, Raftkv, raftkv_label
 from benchmarks.command import run_command
 from benchmarks.kubernetes.scenario import OBJECT_BYTES, Scenario
 from benchmarks.kubernetes.servers import APISERVER, CONTROLLER_MANAGER, ControlPlane
@@ -63,7 +63,7 @@ def _parse() -> argparse.Namespace:
 def _run(options: argparse.Namespace) -> int:
     package = options.package.resolve()
     ours, settings = raftkv_label(package), _FOR_A_BUSY_MACHINE if options.quick else {}
-    stores = {ours: partial(Raftkv, package=package, settings=settings)}
+    stores = {ours: partial(Raftkv, package=package, settings={**LIKE_ETCD, **settings})}
     if options.against == "etcd" or options.etcd:
         etcd = options.etcd or programs.find_etcd() or Path("etcd")
         stores[f"etcd {programs.etcd_version(etcd)}"] = partial(Etcd, program=etcd)
