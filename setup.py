@@ -33,9 +33,9 @@ GROUPS = {
         core/replica/snapshots
         core/storage/commit_mark core/storage/durations core/storage/entry_cache core/storage/interface
         core/storage/log_index core/storage/segment_format core/storage/segmented_log core/storage/storage
-        server/peers/membership server/peers/registry server/peers/snapshot/protocol server/peers/snapshot/receiver
-        server/peers/transport/append_format server/peers/transport/conversion server/peers/transport/link
-        server/peers/transport/sender
+        server/peers/confirmer server/peers/membership server/peers/registry server/peers/snapshot/protocol
+        server/peers/snapshot/receiver server/peers/transport/append_format server/peers/transport/confirm_stream
+        server/peers/transport/conversion server/peers/transport/link server/peers/transport/sender
     """,
     "raftkv._state": """
         common/protocol/checks common/protocol/operations common/protocol/protobuf common/protocol/requests

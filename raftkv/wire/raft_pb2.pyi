@@ -196,12 +196,34 @@ class ControlRequest(_message.Message):
     def __init__(self, vote: _Optional[_Union[RequestVoteRequest, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNowRequest, _Mapping]] = ..., ping: _Optional[_Union[RequestVoteRequest, _Mapping]] = ...) -> None: ...
 
 class ControlReply(_message.Message):
-    __slots__ = ("vote", "timeout_now")
+    __slots__ = ("vote", "timeout_now", "confirms_reads")
     VOTE_FIELD_NUMBER: _ClassVar[int]
     TIMEOUT_NOW_FIELD_NUMBER: _ClassVar[int]
+    CONFIRMS_READS_FIELD_NUMBER: _ClassVar[int]
     vote: RequestVoteReply
     timeout_now: TimeoutNowReply
-    def __init__(self, vote: _Optional[_Union[RequestVoteReply, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNowReply, _Mapping]] = ...) -> None: ...
+    confirms_reads: bool
+    def __init__(self, vote: _Optional[_Union[RequestVoteReply, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNowReply, _Mapping]] = ..., confirms_reads: bool = ...) -> None: ...
+
+class ConfirmRequest(_message.Message):
+    __slots__ = ("number", "leader_id", "identity")
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    LEADER_ID_FIELD_NUMBER: _ClassVar[int]
+    IDENTITY_FIELD_NUMBER: _ClassVar[int]
+    number: int
+    leader_id: int
+    identity: Identity
+    def __init__(self, number: _Optional[int] = ..., leader_id: _Optional[int] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ...) -> None: ...
+
+class ConfirmReply(_message.Message):
+    __slots__ = ("number", "term", "incarnation")
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    TERM_FIELD_NUMBER: _ClassVar[int]
+    INCARNATION_FIELD_NUMBER: _ClassVar[int]
+    number: int
+    term: int
+    incarnation: bytes
+    def __init__(self, number: _Optional[int] = ..., term: _Optional[int] = ..., incarnation: _Optional[bytes] = ...) -> None: ...
 
 class IdentifyRequest(_message.Message):
     __slots__ = ()

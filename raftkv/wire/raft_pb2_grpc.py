@@ -64,6 +64,11 @@ class RaftNodeStub(object):
                 request_serializer=raftkv_dot_wire_dot_raft__pb2.ControlRequest.SerializeToString,
                 response_deserializer=raftkv_dot_wire_dot_raft__pb2.ControlReply.FromString,
                 )
+        self.ConfirmStream = channel.stream_stream(
+                '/RaftNode/ConfirmStream',
+                request_serializer=raftkv_dot_wire_dot_raft__pb2.ConfirmRequest.SerializeToString,
+                response_deserializer=raftkv_dot_wire_dot_raft__pb2.ConfirmReply.FromString,
+                )
         self.CompareState = channel.unary_unary(
                 '/RaftNode/CompareState',
                 request_serializer=raftkv_dot_wire_dot_raft__pb2.CompareStateRequest.SerializeToString,
@@ -181,6 +186,14 @@ class RaftNodeServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ConfirmStream(self, request_iterator, context):
+        """Between members: a leader without a lease asks a voter for its term, to confirm reads (dissertation, 6.4). This
+        changes nothing at the voter, and does not wait for its disk. The replies come in the order of the requests.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def CompareState(self, request, context):
         """Between members: asks for the hash of the recipient's state at a log index (raftkv/core/replica/comparison.py).
         """
@@ -287,6 +300,11 @@ def add_RaftNodeServicer_to_server(servicer, server):
                     servicer.ControlStream,
                     request_deserializer=raftkv_dot_wire_dot_raft__pb2.ControlRequest.FromString,
                     response_serializer=raftkv_dot_wire_dot_raft__pb2.ControlReply.SerializeToString,
+            ),
+            'ConfirmStream': grpc.stream_stream_rpc_method_handler(
+                    servicer.ConfirmStream,
+                    request_deserializer=raftkv_dot_wire_dot_raft__pb2.ConfirmRequest.FromString,
+                    response_serializer=raftkv_dot_wire_dot_raft__pb2.ConfirmReply.SerializeToString,
             ),
             'CompareState': grpc.unary_unary_rpc_method_handler(
                     servicer.CompareState,
@@ -500,6 +518,23 @@ class RaftNode(object):
         return grpc.experimental.stream_stream(request_iterator, target, '/RaftNode/ControlStream',
             raftkv_dot_wire_dot_raft__pb2.ControlRequest.SerializeToString,
             raftkv_dot_wire_dot_raft__pb2.ControlReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ConfirmStream(request_iterator,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.stream_stream(request_iterator, target, '/RaftNode/ConfirmStream',
+            raftkv_dot_wire_dot_raft__pb2.ConfirmRequest.SerializeToString,
+            raftkv_dot_wire_dot_raft__pb2.ConfirmReply.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

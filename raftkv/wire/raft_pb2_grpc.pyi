@@ -97,6 +97,14 @@ class RaftNodeStub:
     request gets one reply, in any order.
     """
 
+    ConfirmStream: grpc.StreamStreamMultiCallable[
+        raftkv.wire.raft_pb2.ConfirmRequest,
+        raftkv.wire.raft_pb2.ConfirmReply,
+    ]
+    """Between members: a leader without a lease asks a voter for its term, to confirm reads (dissertation, 6.4). This
+    changes nothing at the voter, and does not wait for its disk. The replies come in the order of the requests.
+    """
+
     CompareState: grpc.UnaryUnaryMultiCallable[
         raftkv.wire.raft_pb2.CompareStateRequest,
         raftkv.wire.raft_pb2.CompareStateReply,
@@ -220,6 +228,14 @@ class RaftNodeAsyncStub:
     ]
     """Between members: the same as RequestVote and TimeoutNow, on a connection that is ready before an election. Each
     request gets one reply, in any order.
+    """
+
+    ConfirmStream: grpc.aio.StreamStreamMultiCallable[
+        raftkv.wire.raft_pb2.ConfirmRequest,
+        raftkv.wire.raft_pb2.ConfirmReply,
+    ]
+    """Between members: a leader without a lease asks a voter for its term, to confirm reads (dissertation, 6.4). This
+    changes nothing at the voter, and does not wait for its disk. The replies come in the order of the requests.
     """
 
     CompareState: grpc.aio.UnaryUnaryMultiCallable[
@@ -365,6 +381,16 @@ class RaftNodeServicer(metaclass=abc.ABCMeta):
     ) -> typing.Union[collections.abc.Iterator[raftkv.wire.raft_pb2.ControlReply], collections.abc.AsyncIterator[raftkv.wire.raft_pb2.ControlReply]]:
         """Between members: the same as RequestVote and TimeoutNow, on a connection that is ready before an election. Each
         request gets one reply, in any order.
+        """
+
+    @abc.abstractmethod
+    def ConfirmStream(
+        self,
+        request_iterator: _MaybeAsyncIterator[raftkv.wire.raft_pb2.ConfirmRequest],
+        context: _ServicerContext,
+    ) -> typing.Union[collections.abc.Iterator[raftkv.wire.raft_pb2.ConfirmReply], collections.abc.AsyncIterator[raftkv.wire.raft_pb2.ConfirmReply]]:
+        """Between members: a leader without a lease asks a voter for its term, to confirm reads (dissertation, 6.4). This
+        changes nothing at the voter, and does not wait for its disk. The replies come in the order of the requests.
         """
 
     @abc.abstractmethod

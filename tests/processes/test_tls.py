@@ -136,6 +136,7 @@ MEMBER_METHODS = {
     "AppendEntriesStream": (wire.AppendEntriesRequest(term=1, leader_id=2), wire.AppendEntriesReply),
     "RequestVote": (wire.RequestVoteRequest(term=1, candidate_id=2, last_log_index=1), wire.RequestVoteReply),
     "TimeoutNow": (wire.TimeoutNowRequest(term=1, leader_id=2), wire.TimeoutNowReply),
+    "ConfirmStream": (wire.ConfirmRequest(leader_id=2), wire.ConfirmReply),
     "CompareState": (wire.CompareStateRequest(index=1), wire.CompareStateReply),
     "InstallSnapshot": (wire.InstallSnapshotRequest(term=1, leader_id=2), wire.InstallSnapshotReply),
     "Relay": (wire.RelayRequest(), wire.RelayReply),

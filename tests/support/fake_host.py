@@ -27,6 +27,7 @@ from raftkv.core.raft.messages import (
     RequestVoteReply,
     TimeoutNowReply,
 )
+from raftkv.core.raft.tracker.confirmation import Confirmation
 from raftkv.core.raft.types import Configuration, Entry
 from raftkv.core.replica.inputs import Applied, Input, NotLeader, Query, Served, SnapshotReceived, Write
 from raftkv.core.replica.replica import ReplicaStatus
@@ -174,10 +175,16 @@ class FakeHost:
         else:
             self.peer_calls.deliver(RequestVoteReply(1, message.sender, 1, True, call=message.call))
 
-    def read_under_lease(self, keys: Sequence[bytes]) -> Found | None:
+    def confirm(self, confirmed):
+        return False
+
+    def confirmation(self):
+        return Confirmation(self.term, b"")
+
+    def read_under_lease(self, keys: Sequence[bytes], confirmed_in=0) -> Found | None:
         return self.machine.find_each(keys) if self.has_lease else None
 
-    def read_with_revision(self, key):
+    def read_with_revision(self, key, confirmed_in=0):
         found = self.read_under_lease([key])
         return found and (found.records[0], self.machine.revision)
 

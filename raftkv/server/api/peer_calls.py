@@ -22,6 +22,7 @@ from raftkv.common.rpc.call import AnyCall, fail_call
 from raftkv.common.rpc.errors import RpcError
 from raftkv.common.rpc.loop import Loop
 from raftkv.common.rpc.methods import BlockingStream
+from raftkv.common.rpc.transports import BUILTIN
 from raftkv.core.raft.messages import AppendEntries, InstallSnapshotReply, Reply
 from raftkv.core.replica.comparison import HashRequest
 from raftkv.core.replica.inputs import ReplicaCaller, SeemsStopped, Served
@@ -29,7 +30,7 @@ from raftkv.server.api.listener import Listener
 from raftkv.server.peers.membership import MisdirectedRequest, sender_of
 from raftkv.server.peers.snapshot.protocol import offer_from_wire
 from raftkv.server.peers.snapshot.receiver import SnapshotReceiver
-from raftkv.server.peers.transport import control_stream
+from raftkv.server.peers.transport import confirm_stream, control_stream
 from raftkv.server.peers.transport.append_format import KnownLeader, decode_request
 from raftkv.server.peers.transport.conversion import (
     MalformedMessage,
@@ -53,6 +54,7 @@ from raftkv.server.services.server import Server
 from raftkv.wire import raft_pb2 as wire
 
 Decoded = TypeVar("Decoded")
+Settle = Callable[[AnyCall, type[Message], BaseException], None]
 Purpose = Literal["entries", "heartbeats", "snapshots"]
 
 _LONGEST_WAIT_S: Final = 30.0
@@ -104,6 +106,8 @@ class PeerCalls:
         self.budget = encode_budget(None)
         """The encoded `Budget` of this member's machine, which its replies report to the leader. Any thread may replace
         it."""
+        offers = self._host.membership.transport == BUILTIN  # on grpcio, a response takes several thread switches
+        self.ping_reply = wire.ControlReply(confirms_reads=offers).SerializeToString()
         self.is_stopping = False
         """Whether this node is about to stop, so that it must not take over the leadership."""
 
@@ -167,6 +171,20 @@ class PeerCalls:
         if request.address:
             with suppress(RpcError):
                 self._copies.prepare(_claim_of(request))
+
+    def confirm_reads(self, settle: Settle, call: PeerCall) -> confirm_stream.ConfirmReceiver:
+        """Begin to serve a leader's ConfirmStream."""
+        return confirm_stream.ConfirmReceiver(
+            self._host, partial(self._admit_questions, call), partial(settle, call, wire.ConfirmRequest), call
+        )
+
+    def _admit_questions(self, call: PeerCall, first: wire.ConfirmRequest) -> None:
+        """Unlike `_admit`, this notes nothing: a question is no sign of a working leader."""
+        self._require_member(call)
+        try:
+            self._host.membership.admit(first)
+        except (MalformedMessage, MisdirectedRequest) as error:
+            raise RpcError(StatusCode.FAILED_PRECONDITION, str(error)) from None
 
     def compare_state(self, request: wire.CompareStateRequest, call: PeerCall) -> wire.CompareStateReply:
         """Respond with the hash of this member's state. The reply is empty if this member can't compare its state with
@@ -322,6 +340,7 @@ class PeerApi:
         methods.unary("/RaftNode/Introduce", wire.Introduction, partial(peers.introduce, profiles), run)
         methods.bidirectional("/RaftNode/AppendEntriesStream", partial(AppendStream, self, peers, loop))
         methods.bidirectional(control_stream.METHOD, partial(ControlReceiver, self, peers))
+        methods.bidirectional(confirm_stream.METHOD, partial(peers.confirm_reads, self.settle))
         install = listener.pool("install")
         transfers = listener.count_transfers()
 
@@ -379,7 +398,7 @@ class ControlReceiver:
                 self._peers.submit(request.vote if kind == "vote" else request.timeout_now, self._call, self._respond)
             else:
                 self._peers.pinged(request.ping, self._call)
-                self._call.send(b"")
+                self._call.send(self._peers.ping_reply)
         except BaseException as error:
             self._api.settle(self._call, wire.ControlRequest, error)
 

@@ -21,7 +21,7 @@ OF_MEMBERS: Final = frozenset(
     f"/RaftNode/{name}"
     for name in (
         *("AppendEntries", "AppendEntriesStream", "RequestVote", "TimeoutNow", "InstallSnapshot"),
-        *("ControlStream", "CompareState", "Identify", "Introduce", "Relay"),
+        *("ControlStream", "ConfirmStream", "CompareState", "Identify", "Introduce", "Relay"),
     )
 )
 _OF_BOTH: Final = frozenset(

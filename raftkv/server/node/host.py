@@ -17,6 +17,7 @@ from raftkv.server.config import NodeConfig
 from raftkv.server.node.founding import Founding
 from raftkv.server.node.monitors.disk_monitor import DiskMonitor
 from raftkv.server.node.replica_lock import ReplicaLock
+from raftkv.server.peers.confirmer import Confirmed
 from raftkv.server.peers.membership import Membership
 from raftkv.server.peers.registry import PeerRegistry
 from raftkv.server.peers.transport.conversion import WireRequest
@@ -39,6 +40,7 @@ class MemberHost:
         peers: PeerRegistry,
         disk: DiskMonitor,
         founding: Founding,
+        confirm: Callable[[Confirmed], bool],
     ) -> None:
         self._config = config
         self._storage = storage
@@ -60,6 +62,8 @@ class MemberHost:
         self.run_queued = lock.run_queued
         self.lacks_space_for = replica.lacks_space_for
         self.refuses_writes = replica.refuses_writes
+        self.confirm = confirm
+        self.confirmation = replica.raft.confirmation
         self.read_under_lease = partial(replica.read_under_lease, clock=clock.now)
         self.read_with_revision = partial(replica.read_with_revision, clock=clock.now)
 

@@ -60,6 +60,7 @@ from raftkv.server.node.sizing.memory import memory_limit
 from raftkv.server.node.sizing.sizer import Sizer
 from raftkv.server.node.snapshot_thread import SnapshotThread
 from raftkv.server.node.ticks import Periodic, Ticks
+from raftkv.server.peers.confirmer import Confirmer
 from raftkv.server.peers.registry import PeerRegistry
 from raftkv.server.peers.snapshot.protocol import IncomingSnapshot
 from raftkv.server.peers.snapshot.receiver import SnapshotReceiver
@@ -164,7 +165,16 @@ class NodeRuntime:
         )
         self.status = self._disk.status
         self._founding = Founding(config, mode, storage, replica, peers, self.status, self.lock.delegate)
-        self.host: MemberHost = MemberHost(config, storage, replica, self.lock, peers, self._disk, self._founding)
+        self.host: MemberHost = MemberHost(
+            config,
+            storage,
+            replica,
+            self.lock,
+            peers,
+            self._disk,
+            self._founding,
+            lambda read: self.confirmer.confirm(read),
+        )
         self._member_addresses = MemberAddresses(lambda: peers.membership, self.status, mode.others)
         self._member_hosts = MemberHosts(self._member_addresses, lambda: peers.membership, self.status, mode.others)
 
@@ -200,6 +210,9 @@ class NodeRuntime:
         )
         listening = listener_limits(config, memory_limit())
         self.listener: Listener = Listener(listening, sockets, pools, self.server, self._run_queued, tls)
+        self.confirmer: Confirmer = Confirmer(
+            self._replica.raft, self._peers, self.listener.client_loop, config.peer_timeout, pools.note_bug
+        )
 
     def _run_queued(self) -> None:
         self.server.proposer.flush()
@@ -300,7 +313,7 @@ class NodeRuntime:
         listens_at = split_list(self._config.listen) or [identity.address or identity.members[identity.member_id]]
         own_name = OwnName(self._replica.raft, listens_at, self.listener.hosts)
         parts: list[Periodic] = [self._sizer, self.apis, self._founding, self._monitor.recent, self.server]
-        parts += own_name, self._member_hosts
+        parts += own_name, self._member_hosts, self.confirmer
         Ticks(
             parts, self.server.ticker, self._storage, self._disk, self._replica, self.listener, self.lock.delegate
         ).start()
@@ -333,6 +346,7 @@ class NodeRuntime:
         self._receiver.close()
         self._snapshots.close()
         self.apis.drain(grace)
+        self.confirmer.close()
         self.lock.finish(lambda: StoppedRounds(self._replica))
         self.server.ticker.stop()
         self.apis.stop()

@@ -22,6 +22,8 @@ from raftkv.server.peers.transport.conversion import MalformedMessage, WireReque
 from raftkv.version import __version__
 from raftkv.wire import raft_pb2 as wire
 
+PeerRequest = WireRequest | wire.InstallSnapshotRequest | wire.ConfirmRequest
+
 PROTOCOL: Final = 5
 """The version of the messages between members. It is increased only if a member would otherwise misunderstand a
 message; new operations leave it alone. A member refuses requests that name a later version than its own."""
@@ -134,7 +136,7 @@ class Membership:
             is_restored=self.is_restored,
         )
 
-    def admit(self, request: WireRequest | wire.InstallSnapshotRequest) -> None:
+    def admit(self, request: PeerRequest) -> None:
         """Check the sender and the recipient. Raises MisdirectedRequest or MalformedMessage."""
         claimed = sender_of(request)
         header = request.identity
@@ -319,6 +321,6 @@ def members_to_wire(
     ]
 
 
-def sender_of(request: WireRequest | wire.InstallSnapshotRequest) -> int:
+def sender_of(request: PeerRequest) -> int:
     """The member that the request claims to come from."""
     return request.candidate_id if isinstance(request, wire.RequestVoteRequest) else request.leader_id

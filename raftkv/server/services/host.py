@@ -8,6 +8,7 @@ from typing import Final, Generic, Protocol, TypeVar
 from raftkv.common.protocol.operations import Operation
 from raftkv.common.rpc.call import AnyCall
 from raftkv.common.system import timed_waits
+from raftkv.core.raft.tracker.confirmation import Confirmation
 from raftkv.core.replica.inputs import Input, Outcome
 from raftkv.core.replica.replica import ReplicaStatus
 from raftkv.core.state.machine import StateMachine
@@ -98,11 +99,18 @@ class Host(Protocol):
     def run_queued(self) -> None:
         """Process the inputs that this event loop has passed to `enqueue`."""
 
-    def read_under_lease(self, keys: Sequence[bytes]) -> Found | None:
-        """Read under the leader's lease, without the replica's lock. None: this is not possible now, so submit a
-        `Query`."""
+    def confirm(self, confirmed: Callable[[int], None]) -> bool:
+        """Let a quorum confirm this leader for a read that has arrived. An event loop then calls `confirmed` with the
+        term for `Query.confirmed_in`. False: this is needless or not possible, and `confirmed` is not called."""
 
-    def read_with_revision(self, key: bytes) -> tuple[bytes | None, int] | None:
+    def confirmation(self) -> Confirmation:
+        """This member's response to a leader that asks for a confirmation."""
+
+    def read_under_lease(self, keys: Sequence[bytes], *, confirmed_in: int = 0) -> Found | None:
+        """Read without the replica's lock, under the leader's lease or after `confirm`. None: this is not possible now,
+        so submit a `Query`."""
+
+    def read_with_revision(self, key: bytes, *, confirmed_in: int = 0) -> tuple[bytes | None, int] | None:
         """Like `read_under_lease`, for one key. Returns its record, and the revision at which the key had that
         record."""
 

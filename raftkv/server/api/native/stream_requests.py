@@ -283,7 +283,7 @@ class StreamRequests:
         if not server.host.is_leader:
             respond(None)
         elif request.read_index:
-            server.proposer.read_as_leader(lambda machine: machine.applied_index, respond, request.deadlines)
+            server.proposer.read_index(respond, request.deadlines)
         elif request.keep_alive:
             run_steps(server.leases.renew(request.keep_alive, request.is_anonymous, may_forward=False), respond)
         else:

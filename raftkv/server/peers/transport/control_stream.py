@@ -56,6 +56,8 @@ class ControlStream:
         self._is_open = False
         self.is_connected = False
         """Whether the peer has responded to a ping on the present connection."""
+        self.confirms_reads = False
+        """Whether the peer has offered ConfirmStream on the present connection. Release 1.10.0 does not have it."""
         self._pinged_at: float | None = None
         """When the pending ping was sent."""
         self._pending = 0
@@ -113,6 +115,7 @@ class ControlStream:
                 if was_connected:  # the first ping has also waited for the handshakes
                     self._estimate.add_round_trip(now - self._pinged_at)
                 self.is_connected = True
+                self.confirms_reads = reply.confirms_reads
                 self._pinged_at = None
         if kind is not None:
             self._replied(reply.vote if kind == "vote" else reply.timeout_now)
@@ -128,7 +131,7 @@ class ControlStream:
                 self._timeout.failed(self._clock() - self._pinged_at, self._clock())
             has_worked = self.is_connected
             has_lost_requests = self._pending > 0
-            self._is_open = self.is_connected = False
+            self._is_open = self.is_connected = self.confirms_reads = False
             self._pinged_at = None
             self._pending = 0
         # Report a denied connection too: a member that waits for its first leader sends only pings, and its log has to

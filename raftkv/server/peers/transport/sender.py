@@ -232,6 +232,11 @@ class PeerSender:
         return self._control.is_connected or (self.is_reachable and bool(self._streams()))
 
     @property
+    def confirms_reads(self) -> bool:
+        """Whether the peer is connected, and serves ConfirmStream. Safe from any thread."""
+        return self._control.confirms_reads
+
+    @property
     def is_refused(self) -> bool:
         return any(path.is_refused for path in self._paths)
 

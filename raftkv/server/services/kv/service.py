@@ -83,10 +83,10 @@ class KV:
         self._proposer.read(read, caller, respond, is_serializable, (key,), partial(self._read_without_lock, caller))
         return None
 
-    def _read_without_lock(self, caller: Caller, keys: Sequence[bytes]) -> object:
+    def _read_without_lock(self, caller: Caller, keys: Sequence[bytes], *, confirmed_in: int = 0) -> object:
         """The `Shortcut` for `_read_one_key`."""
         host = self._proposer.host
-        found = host.read_with_revision(keys[0])
+        found = host.read_with_revision(keys[0], confirmed_in=confirmed_in)
         # Checked after the read: the key may have been written since authentication was enabled.
         if found is None or (caller.is_unchecked and host.state.auth.enabled):
             return None

@@ -46,10 +46,9 @@ from raftkv.wire.etcd.rpc_pb2 import ResponseHeader
 log = logging.getLogger("raftkv")
 
 T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
 Done = Callable[[Any], None]
 """Takes the outcome of a read or a write, or an RpcError. Called once, from any thread, and must not wait."""
-Shortcut = Callable[[Sequence[bytes]], T | None]
-"""Reads keys without the replica's lock, under the leader's lease. Returns None if this is not possible now."""
 PendingWrite = tuple[Operation, int, int]
 """An operation, the number of the call that waits for it, and the auth revision under which it was allowed
 (`Caller.revision`)."""
@@ -63,6 +62,12 @@ slow link, each attempt would time out while its entry is still being sent."""
 _REVISION: Final[int] = ResponseHeader.REVISION_FIELD_NUMBER << 3
 """The tag of the field `revision` in an encoded header."""
 _ASK_AGAIN: Final = object()
+
+
+class Shortcut(Protocol[T_co]):
+    def __call__(self, keys: Sequence[bytes], *, confirmed_in: int = 0) -> T_co | None:
+        """Read without the replica's lock, under the leader's lease or after a confirmation (`Query.confirmed_in`).
+        Returns None if this is not possible now."""
 
 
 class Link(Protocol):
@@ -162,8 +167,24 @@ class Proposer:
         `shortcut` has the same result as `read`. For the other arguments see `Query`."""
         if shortcut is not None and (result := shortcut(keys)) is not None:
             return result
-        self.host.enqueue(Query(read, wait(), keys, deadlines))
+        waiter = wait()  # now, so that the read counts towards its limits while it waits for the confirmation
+        if not self.host.confirm(partial(self._read_confirmed, read, waiter, keys, deadlines, shortcut)):
+            self.host.enqueue(Query(read, waiter, keys, deadlines))
         return None
+
+    def _read_confirmed(
+        self,
+        read: Callable[[StateMachine], Any],
+        waiter: ReplicaCaller,
+        keys: Sequence[bytes],
+        deadlines: Sequence[int],
+        shortcut: Shortcut[Any] | None,
+        term: int,
+    ) -> None:
+        if term and shortcut is not None and (result := shortcut(keys, confirmed_in=term)) is not None:
+            waiter.respond(Served(result))
+        else:
+            self.host.enqueue(Query(read, waiter, keys, deadlines, term))
 
     def run_round(self) -> None:
         """Pass on the collected writes, and let the replica process all that this thread has queued. An event loop
@@ -181,6 +202,17 @@ class Proposer:
     def read_as_leader(self, read: Callable[[StateMachine], T], done: Done, deadlines: Sequence[int] = ()) -> None:
         """Like `read`, but only if this member is the leader. Otherwise `done` gets LEADER_CHANGED."""
         self.linearize(partial(_guarded, read, False), partial(self._wait, done), (), deadlines)
+
+    def read_index(self, done: Done, deadlines: Sequence[int]) -> None:
+        """Like `read_as_leader`, for the index that a follower has to apply before it reads."""
+        shortcut = None if deadlines else self._index_without_lock
+        index = self.linearize(_applied_index, partial(self._wait, done), (), deadlines, shortcut)
+        if index is not None:
+            done(index)
+
+    def _index_without_lock(self, keys: Sequence[bytes], *, confirmed_in: int = 0) -> int | None:
+        host = self.host
+        return None if host.read_under_lease(keys, confirmed_in=confirmed_in) is None else host.state.applied_index
 
     # ---- at any member -----------------------------------------------------------------------------------------------
 
@@ -360,6 +392,10 @@ class Proposer:
             self.finish(number, index)
         else:
             self.host.submit(LocalQuery(query, waiter, index))
+
+
+def _applied_index(machine: StateMachine) -> int:
+    return machine.applied_index
 
 
 def _read_unless_behind(

@@ -257,10 +257,13 @@ class Service:
     def is_batching(self) -> bool:
         return self._is_batching
 
-    def read_under_lease(self, keys: Any) -> Found | None:
+    def confirm(self, confirmed):
+        return False
+
+    def read_under_lease(self, keys: Any, confirmed_in=0) -> Found | None:
         return None
 
-    def read_with_revision(self, key):
+    def read_with_revision(self, key, confirmed_in=0):
         return self._replica.read_with_revision(key, self._member.clock.read) if self._member.has_slow_syncs else None
 
     def status(self) -> ReplicaStatus:

@@ -29,7 +29,7 @@ from tests.support.settings import STEADY
 AS_MEMBER = ((CLUSTER_HEADER, ""),)
 PROBES = ("/metrics", "/health", "/livez", "/readyz", "/readyz/non_learner")
 OF_MEMBERS = "AppendEntries AppendEntriesStream RequestVote TimeoutNow InstallSnapshot CompareState Identify Introduce"
-OF_MEMBERS += " ControlStream Relay"
+OF_MEMBERS += " ControlStream ConfirmStream Relay"
 
 
 def call(address, path, request=b"", metadata=(), credentials=None, pick=next):

@@ -26,7 +26,7 @@ Need = Enum("Need", "OPEN MEMBER USER ROOT RIGHTS")
 _GROUPS = {
     ("RaftNode", Need.MEMBER): (
         "AppendEntries AppendEntriesStream RequestVote TimeoutNow InstallSnapshot CompareState Identify Introduce"
-        " ControlStream Relay"
+        " ControlStream ConfirmStream Relay"
     ),
     ("RaftNode", Need.RIGHTS): "ServeClient ServeClientStream",
     ("RaftNode", Need.USER): "Status",

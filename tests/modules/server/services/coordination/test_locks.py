@@ -48,6 +48,9 @@ class Member:
         hub = SimpleNamespace(run_soon=lambda work: work(), add=self.watchers.append, remove=self.watchers.remove)
         self._concurrency = Locks(kv, Callers(machine, str), leases, hub, lambda: bool(machine.alarms))
 
+    def confirm(self, confirmed):
+        return False
+
     def enqueue(self, item):
         if isinstance(item, Write):
             self.writes.append(item)

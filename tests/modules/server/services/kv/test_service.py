@@ -30,6 +30,7 @@ def leader_with(machine):
     """A host that responds to each read at once."""
     host = SimpleNamespace(is_leader=True, cluster_id=1, member_id=1, term=1, etcd_api_enabled=True, reads=[])
     host.state = machine
+    host.confirm = lambda confirmed: False
     host.enqueue = lambda item: host.reads.append(item) or item.caller.respond(Served(item.read(machine)))
     return host
 
@@ -105,7 +106,7 @@ def test_encoded_range_has_the_bytes_of_the_usual_response(has_lease, key, value
         machine.put(key or b"other", value, lease, machine.revision)
     host, replies = leader_with(machine), []
     host.state = machine
-    host.read_with_revision = lambda key: (machine.find(key), machine.revision) if has_lease else None
+    host.read_with_revision = lambda key, **_: (machine.find(key), machine.revision) if has_lease else None
     kv = KV(Proposer(host, link=None, timeout=10.0), Sorter(machine, None), None, max_operations=128)
     for method in (kv.range, kv.encoded_range):
         serve(method, rpc.RangeRequest(key=key, **options), UNCHECKED, replies.append)

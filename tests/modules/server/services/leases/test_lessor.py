@@ -82,6 +82,9 @@ class Member:
         last = self.machine.applied_index + len(self.unapplied)
         return SimpleNamespace(last_log_index=last, log_time_ms=self.log_time_ms, term=self.term, serving=True)
 
+    def confirm(self, confirmed):
+        return False
+
     def enqueue(self, item):
         self.inputs.append(item)
 

@@ -17,6 +17,7 @@ from tests.support.compiled import plain_only
 def test_bug_in_a_read_fails_that_call_alone():
     """An exception in the replica's round would stop the node, and the client would go on to the next one."""
     host = SimpleNamespace(is_leader=True, enqueue=lambda item: item.caller.respond(Served(item.read(None))))
+    host.confirm = lambda confirmed: False
     proposer = Proposer(host, link=None, timeout=10.0)
     outcomes = []
     for serializable in (True, False):
@@ -46,6 +47,7 @@ class Leader:
         self.lacks_majority = False
         self.writes = []
         self.enqueue = self.writes.append
+        self.confirm = lambda confirmed: False
 
     def is_batching(self):
         return True

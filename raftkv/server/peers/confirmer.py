@@ -1,0 +1,146 @@
+"""Gets a leader's reads confirmed by a quorum, without a round of the replica.
+
+The `Inquirer` (core/replica/inquirer.py) decides whom to ask, and when to give up. This module gives it streams, a
+clock and a thread: the event loop that reads the clients' connections. When that loop has read all that has arrived, it
+sends one question for all new reads. It also reads the responses, and continues the reads.
+
+The streams exist only while reads need them. The first reads after a pause do not wait for them, but take a round of
+heartbeats.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Callable
+from time import monotonic
+from typing import Final
+
+from raftkv.common.rpc.channel import SentTogether
+from raftkv.common.rpc.loop import Loop
+from raftkv.common.rpc.transports import BUILTIN
+from raftkv.common.system import clock
+from raftkv.core.raft.member import Member
+from raftkv.core.raft.tracker.confirmation import Confirmation, ReadQuorum
+from raftkv.core.replica.inquirer import Inquirer
+from raftkv.server.peers.registry import PeerRegistry
+from raftkv.server.peers.transport.confirm_stream import ConfirmSender
+
+Confirmed = Callable[[int], None]
+"""Continues a read. Gets the term for `Query.confirmed_in`, which is 0 if the read needs a round of heartbeats."""
+
+UNUSED_S: Final = 60.0
+"""The streams are closed if no read has needed them for this long. Periodic reads, such as those of health checks and
+renewals, come more often, so they cause no new handshakes."""
+RETRY_S: Final = 1.0
+"""The pause between the end of a stream and the next one to the same voter."""
+_REVIEW_S: Final = 0.1
+"""While there are reads, the streams are checked this often."""
+
+
+class Confirmer:
+    """The public methods are safe from any thread. Only the loop's thread runs the others."""
+
+    def __init__(
+        self, raft: Member, peers: PeerRegistry, loop: Loop, timeout: float, note_bug: Callable[[Exception], None]
+    ) -> None:
+        """`timeout`: seconds that a voter may be silent. `note_bug` gets an exception that a read has raised."""
+        self._raft = raft
+        self._peers = peers
+        self._loop = loop
+        self._timeout = timeout
+        self._note_bug = note_bug
+        self._is_enabled = peers.membership.transport == BUILTIN  # no event loop can read the streams of grpcio
+        self._inquirer: Inquirer[Confirmed] = Inquirer(raft, self._ask)
+        self._arrived: deque[Confirmed] = deque()
+        """The reads that the inquirer has not got yet."""
+        self._senders: dict[int, ConfirmSender] = {}
+        self._reviewed: ReadQuorum | None = None
+        """The quorum for which the streams were last checked."""
+        self._review_at = 0.0
+        self._unused_at = -math.inf
+        loop.alarm = self._advance
+
+    def confirm(self, confirmed: Confirmed) -> bool:
+        """Let a quorum confirm this leader for a read that has arrived. The loop's thread calls `confirmed` later, in
+        the order of the reads. Returns False instead if the leader's lease is valid, or if it can't ask."""
+        raft = self._raft
+        lease = raft.lease
+        if raft.read_quorum is None or not self._is_enabled or (lease is not None and clock.now() < lease.until):
+            return False
+        self._arrived.append(confirmed)
+        self._loop.raise_alarm()
+        return True
+
+    @property
+    def has_work(self) -> bool:
+        return False
+
+    def tick(self) -> None:
+        """Wake the loop if it has streams to close, or reads that can't be confirmed any more."""
+        if self._senders and (self._raft.read_quorum is not self._reviewed or monotonic() >= self._unused_at):
+            self._loop.raise_alarm()
+
+    def close(self) -> None:
+        """Close the streams, and continue the waiting reads without a confirmation. Call this before the loop stops."""
+        self._is_enabled = False
+        self._loop.raise_alarm()
+
+    def _advance(self) -> None:
+        now = monotonic()
+        arrived = self._arrived
+        inquirer = self._inquirer
+        if arrived:
+            self._unused_at = now + UNUSED_S
+        if now >= self._review_at or self._raft.read_quorum is not self._reviewed or not self._is_enabled:
+            self._review(now)
+        refused: list[Confirmed] = []
+        while arrived:
+            read = arrived.popleft()
+            if refused or not inquirer.add(read):
+                refused.append(read)
+        settled = inquirer.advance(now)
+        self._loop.alarm_at = inquirer.deadline()
+        if refused:
+            settled.append((refused, 0))
+        if settled:
+            with SentTogether():
+                for reads, term in settled:
+                    for confirmed in reads:
+                        try:
+                            confirmed(term)
+                        except Exception as bug:  # a client's request must not stop the node
+                            self._note_bug(bug)
+
+    def _review(self, now: float) -> None:
+        """Close the streams that are silent or needless, and open the missing ones."""
+        self._reviewed = quorum = self._raft.read_quorum
+        self._review_at = now + _REVIEW_S
+        peers = self._peers.senders_in_use
+        is_needed = self._is_enabled and now < self._unused_at
+        voters = quorum.voters if quorum is not None and is_needed else {}
+        addresses = {peer: peers[peer].address for peer in voters if peer in peers}
+        for peer, sender in [*self._senders.items()]:
+            if sender.address != addresses.get(peer) or now >= sender.ended_at + RETRY_S:
+                self._senders.pop(peer).close()
+            elif now >= sender.silent_since + self._timeout:
+                sender.close()
+        for peer, address in addresses.items():
+            if peer not in self._senders and peers[peer].confirms_reads:
+                self._senders[peer] = ConfirmSender(
+                    peer, address, self._peers.membership, self._timeout, self._loop, self._replied, self._changed
+                )
+
+    def _ask(self, peer: int, number: int) -> None:
+        self._senders[peer].ask(number)
+
+    def _replied(self, peer: int, number: int, confirmation: Confirmation) -> None:
+        self._inquirer.receive(peer, number, confirmation)
+        self._loop.alarm_at = 0.0
+
+    def _changed(self, peer: int, is_connected: bool) -> None:
+        if is_connected:
+            self._inquirer.connected(peer)
+        else:
+            self._inquirer.disconnected(peer)
+        self._loop.alarm_at = 0.0
