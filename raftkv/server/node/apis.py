@@ -29,6 +29,7 @@ from raftkv.server.api.state_gate import StateGate
 from raftkv.server.config import NodeConfig
 from raftkv.server.node.monitors.limit_metrics import LimitMetrics
 from raftkv.server.services.admission.states import State
+from raftkv.server.services.parts import Part
 from raftkv.server.services.server import Server
 from raftkv.wire import raft_pb2 as wire
 
@@ -75,7 +76,7 @@ class Apis:
         self.gate = StateGate(
             server.serving_state, listener.methods, listener.client_loop.submit, authenticator.note_limit
         )
-        self._limit_metrics = limit_metrics = LimitMetrics(server, listener, self.native.context.requests)
+        limit_metrics = LimitMetrics(server, listener, self.native.context.requests)
         self.metrics = Metrics(
             server, listener.methods.tallies, lambda: [*of_node(), *limit_metrics.collect()], listener.tls
         )
@@ -86,6 +87,20 @@ class Apis:
             listener.serve_http(_refuse_http, None)
         else:
             listener.serve_http(lambda opened: self.http.begin_http1(opened), lambda call: self.http.begin_http2(call))
+        self.parts = [
+            Part(self._follow_schemes),
+            Part(self._warn_of_open_port),
+            Part(self.metrics.tick),
+            Part(limit_metrics.tick),
+            # Calls are refused first, so that the later parts get no new ones when they stop.
+            Part(self._tick_serving_state, stop=self._refuse_calls),
+            Part(self.native.tick, stop=self.native.context.stop),
+            Part(self.relays.tick, lambda: self.relays.has_work, stop=self.relays.close),
+            Part(self.etcd.large_responses.tick),
+            Part(self._announce_client_addresses),
+            Part(stop=lambda: self._close_observation()),
+            Part(stop=self.peers.close),
+        ]
 
     @property
     def http(self) -> HttpApi:
@@ -125,26 +140,14 @@ class Apis:
         self._warn_of_open_port()
         self._listener.start()
 
-    @property
-    def has_work(self) -> bool:
-        return self.relays.has_work
-
-    def tick(self) -> None:
-        self._follow_schemes()
-        self._warn_of_open_port()
-        self.metrics.tick()
-        self._limit_metrics.tick()
-        self._tick_admission()
-        self.native.tick()
-        self.relays.tick()
-        self.etcd.large_responses.tick()
+    def _announce_client_addresses(self) -> None:
         profiles = self._server.profiles
         known = {id: address for id, address in profiles.client_addresses().items() if profiles.endpoints_of(id)}
         if new := [wire.Member(id=id, address=address) for id, address in known.items() - self._announced.items()]:
             self.announce(new)
         self._announced = known
 
-    def _tick_admission(self) -> None:
+    def _tick_serving_state(self) -> None:
         """Update which calls the member admits, and keep it able to report its status while its disk is stalled.
 
         On a fast disk, the thread that reads the clients' connections also syncs, so it may be the one that is blocked.
@@ -198,14 +201,9 @@ class Apis:
         self.native.close_streams()
         self.relays.close()
 
-    def stop(self) -> None:
-        """Refuse all further calls."""
-        self.native.context.stop()
+    def _refuse_calls(self) -> None:
         self._server.serving_state.end_in(State.STOPPING)
         self.gate.tick()
-        self.relays.close()
-        self._close_observation()
-        self.peers.close()
 
     def _warn_of_open_port(self) -> None:
         had_users, self._has_users = self._has_users, self._server.host.state.auth.enabled

@@ -59,7 +59,7 @@ from raftkv.server.node.settings import core_config, listener_limits, lowered_bu
 from raftkv.server.node.sizing.memory import memory_limit
 from raftkv.server.node.sizing.sizer import Sizer
 from raftkv.server.node.snapshot_thread import SnapshotThread
-from raftkv.server.node.ticks import Periodic, Ticks
+from raftkv.server.node.ticks import Ticks
 from raftkv.server.peers.confirmer import Confirmer
 from raftkv.server.peers.registry import PeerRegistry
 from raftkv.server.peers.snapshot.protocol import IncomingSnapshot
@@ -67,6 +67,7 @@ from raftkv.server.peers.snapshot.receiver import SnapshotReceiver
 from raftkv.server.peers.snapshot.sender import SnapshotSenders
 from raftkv.server.services.auth.strangers import Strangers
 from raftkv.server.services.host import BlockingCaller
+from raftkv.server.services.parts import Part
 from raftkv.server.services.server import Server
 
 log = logging.getLogger("raftkv")
@@ -117,6 +118,7 @@ class NodeRuntime:
         self._build_apis(page_checks)
         self._build_monitor()
         self._build_rounds(hooks)
+        self._parts = self._list_parts()
 
     def _build_replica(self) -> None:
         storage = self._storage
@@ -150,7 +152,7 @@ class NodeRuntime:
             storage,
             replica.raft,
             connect=connector(config, replica, self.lock, self._file_system, self._fail),
-            announce=_ignore,  # until `_build_server`
+            announce=_ignore,  # until `_build_apis`
             is_placed=mode.is_placed,
             listens_apart=bool(config.listen),
             tls=tls.members if tls else None,
@@ -288,6 +290,30 @@ class NodeRuntime:
         )
         self.lock.attach(self._rounds)
 
+    def _list_parts(self) -> list[Part]:
+        identity = self._storage.identity
+        listens_at = split_list(self._config.listen) or [identity.address or identity.members[identity.member_id]]
+        own_name = OwnName(self._replica.raft, listens_at, self.listener.hosts)
+        return [
+            Part(self._sizer.tick, lambda: self._sizer.has_work),
+            # The APIs refuse new calls, then the server fails the remaining ones, and then the listener sends those
+            # responses and closes the connections.
+            *self.apis.parts,
+            Part(self.server.tick, lambda: self.server.has_work, stop=self.server.stop),
+            Part(stop=self.listener.stop),
+            Part(stop=self._snapshot_thread.stop),
+            Part(self._founding.tick, lambda: self._founding.has_work, stop=self._founding.close),
+            Part(self._monitor.recent.tick),
+            Part(own_name.tick, lambda: own_name.has_work),
+            Part(self._member_hosts.tick, lambda: self._member_hosts.has_work),
+            Part(self.confirmer.tick),
+            Part(stop=self._disk.close),
+            Part(stop=self._peers.close),
+            Part(stop=lambda: connect_from(())),
+            # The storage is last, since closing it unlocks the directory for another process.
+            Part(stop=self._storage.close),
+        ]
+
     def start(self) -> None:
         """Begin to serve calls and to take part in the cluster."""
         if line := lowered_buffers(self._config, self.server.limits, memory_limit()):
@@ -303,20 +329,14 @@ class NodeRuntime:
             # The only voter elects itself in its first round. A request before that would be forwarded to the node's
             # advertised address, where it need not listen: launchers of etcd change only the port at which it listens.
             self.lock.submit(Wake())
-        self._member_hosts.tick()
+        self._member_hosts.tick()  # before the first call, which may come from a member's host
         self.apis.start()
         self.lock.start()
         self.server.start()
         self.server.profiles.introduce([*self.host.membership.addresses.values(), *self._founding.mode.others])
         self._founding.start()
-        identity = self._storage.identity
-        listens_at = split_list(self._config.listen) or [identity.address or identity.members[identity.member_id]]
-        own_name = OwnName(self._replica.raft, listens_at, self.listener.hosts)
-        parts: list[Periodic] = [self._sizer, self.apis, self._founding, self._monitor.recent, self.server]
-        parts += own_name, self._member_hosts, self.confirmer
-        Ticks(
-            parts, self.server.ticker, self._storage, self._disk, self._replica, self.listener, self.lock.delegate
-        ).start()
+        ticker = self.server.ticker
+        Ticks(self._parts, ticker, self._storage, self._disk, self._replica, self.listener, self.lock.delegate).start()
         self._checks.start()
         self._directory.start()
 
@@ -341,6 +361,7 @@ class NodeRuntime:
         """Stop for good. Calls in flight have `grace` seconds to succeed. After that, writes that are in the log get a
         response with *unknown*, since they may still be committed. Other writes and all reads get "not the leader"."""
         self.decline_leadership()
+        # The background jobs and the calls in flight need the replica, so they end before it.
         self._directory.close()
         self._checks.close()
         self._receiver.close()
@@ -348,13 +369,7 @@ class NodeRuntime:
         self.apis.drain(grace)
         self.confirmer.close()
         self.lock.finish(lambda: StoppedRounds(self._replica))
+        # The ticks go on until now, since calls have to time out while the last round waits for a hung disk.
         self.server.ticker.stop()
-        self.apis.stop()
-        self.server.stop()
-        self.listener.stop()
-        self._snapshot_thread.stop()
-        self._founding.close()
-        self._disk.close()
-        self._peers.close()
-        connect_from(())
-        self._storage.close()
+        for part in self._parts:
+            part.stop()

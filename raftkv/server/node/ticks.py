@@ -5,7 +5,6 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Protocol
 
 from raftkv.common.system import clock
 from raftkv.core.replica.inputs import Input, Paused
@@ -13,22 +12,13 @@ from raftkv.core.replica.replica import Replica
 from raftkv.core.storage.interface import LogStorage
 from raftkv.server.api.listener import Listener
 from raftkv.server.node.monitors.disk_monitor import DiskMonitor
+from raftkv.server.services.parts import Part
 from raftkv.server.services.ticker import TICK_S, Ticker
-
-
-class Periodic(Protocol):
-    """A part of the node with periodic work."""
-
-    def tick(self) -> None: ...
-
-    @property
-    def has_work(self) -> bool:
-        """Whether the part needs frequent ticks even while the member has no requests, entries or elections."""
 
 
 @dataclass(eq=False, repr=False)
 class Ticks:
-    parts: Sequence[Periodic]
+    parts: Sequence[Part]
     ticker: Ticker
     storage: LogStorage
     disk: DiskMonitor
@@ -50,7 +40,7 @@ class Ticks:
             if self.ticker.is_due(now, self._activity(), has_work or self.storage.current_write != 0):
                 for part in self.parts:
                     part.tick()
-                has_work = any(part.has_work for part in self.parts)
+                has_work = any(part.has_work() for part in self.parts)
             due_at = clock.now() + TICK_S
 
     def _activity(self) -> object:

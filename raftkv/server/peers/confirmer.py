@@ -72,10 +72,6 @@ class Confirmer:
         self._loop.raise_alarm()
         return True
 
-    @property
-    def has_work(self) -> bool:
-        return False
-
     def tick(self) -> None:
         """Wake the loop if it has streams to close, or reads that can't be confirmed any more."""
         if self._senders and (self._raft.read_quorum is not self._reviewed or monotonic() >= self._unused_at):

@@ -48,6 +48,7 @@ from raftkv.server.services.membership.profiles import MemberProfiles
 from raftkv.server.services.observation.holders import Holders
 from raftkv.server.services.observation.schedules import Schedules
 from raftkv.server.services.observation.traffic import Traffic
+from raftkv.server.services.parts import Part
 from raftkv.server.services.requests.leader_link import METHOD, LeaderLink
 from raftkv.server.services.requests.leader_only import LeaderOnly
 from raftkv.server.services.requests.proposer import Proposer
@@ -177,6 +178,22 @@ class Server:
         self.ticker = Ticker()
         self.grace_period_end = 0.0
         """Until this time of `clock.now`, no call times out, since a long round is making progress."""
+        self._parts = [
+            # The proposer times out its calls before the link ticks, so that the link does not send them again.
+            Part(self.proposer.tick, lambda: self.proposer.has_work),
+            Part(self.kv.ranges.tick, lambda: self.kv.ranges.has_work),
+            Part(self.kv.deletions.tick, stop=self.kv.deletions.end_period),
+            Part(self.traffic.tick, stop=self.traffic.log.end_period),
+            Part(self.locks.tick, lambda: bool(self.locks.retries)),
+            Part(self.waits.tick, lambda: self.waits.has_work),
+            Part(self.space.tick, stop=self.space.stop),
+            Part(self.link.tick, lambda: self.link.has_work, stop=self.link.close),
+            Part(self._token_exchange.tick, stop=self._token_exchange.cancel),
+            Part(self.profiles.tick, stop=self.profiles.cancel),
+            Part(has_work=lambda: self.sorter.has_waiting),
+            Part(stop=self.watches.stop),
+            Part(stop=self._passwords.stop),
+        ]
 
     def start(self) -> None:
         self.watches.start()
@@ -195,14 +212,8 @@ class Server:
         """The replica has stopped, so no call can succeed any more: respond to those that are left."""
         self.ticker.stop()
         self._fail_all(SERVER_STOPPED)
-        self.watches.stop()
-        self.link.close()
-        self._passwords.stop()
-        self.space.stop()
-        self.kv.deletions.end_period()
-        self.traffic.log.end_period()
-        self._token_exchange.cancel()
-        self.profiles.cancel()
+        for part in self._parts:
+            part.stop()
 
     @property
     def wants_commits(self) -> bool:
@@ -271,23 +282,14 @@ class Server:
     @property
     def has_work(self) -> bool:
         """Whether something waits for a retry or a timeout, so that `tick` has to be called often."""
-        parts = self.proposer, self.link, self.kv.ranges, self.waits
-        return any(part.has_work for part in parts) or bool(self.locks.retries) or self.sorter.has_waiting
+        return any(part.has_work() for part in self._parts)
 
     def tick(self) -> None:
         """Repeat what has failed, and end what has timed out. Called at each tick of the `ticker`."""
         if clock.now() < self.grace_period_end:
             return
-        self.proposer.tick()
-        self.kv.ranges.tick()
-        self.kv.deletions.tick()
-        self.traffic.tick()
-        self.locks.tick()
-        self.waits.tick()
-        self.space.tick()
-        self.link.tick()
-        self._token_exchange.tick()
-        self.profiles.tick()
+        for part in self._parts:
+            part.tick()
         state = self.serving_state.state
         if state is State.REMOVED:
             self._fail_all(SERVER_STOPPED)

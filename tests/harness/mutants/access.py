@@ -156,7 +156,7 @@ ACCESS = [
     ),
     _mutant(
         "a token in use expires at the other members",
-        *("server/services/server.py", "Server.tick", "self._token_exchange.tick()", "pass"),
+        *("server/services/server.py", "Server.__init__", "self._token_exchange.tick, ", ""),
         "tests/modules/server/api/auth/test_token_exchange.py",
     ),
     _mutant(

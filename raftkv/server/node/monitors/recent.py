@@ -48,7 +48,7 @@ class _Ring(Generic[_T]):
 
 class RecentCounts:
     """The increase of some histograms and counters within a window. A window is up to one step longer than its nominal
-    length. It is a `Periodic` part of the node. The methods other than `tick` are safe from any thread."""
+    length. The methods other than `tick` are safe from any thread."""
 
     def __init__(
         self, histograms: Callable[[], Histograms], events: Callable[[], Mapping[str, int]], now: Callable[[], float]
@@ -60,10 +60,6 @@ class RecentCounts:
         # The copies are found by the original object, since a peer's durations begin anew if its address changes.
         self._earlier_durations: _Ring[dict[Durations, Durations]] = _Ring(RECENT_S)
         self._earlier_events: _Ring[Mapping[str, int]] = _Ring(_EVENTS_S)
-
-    @property
-    def has_work(self) -> bool:
-        return False  # the ticks of an idle member are frequent enough
 
     def tick(self) -> None:
         """Take the samples that are due."""

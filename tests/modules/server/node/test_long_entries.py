@@ -95,6 +95,10 @@ def test_call_does_not_time_out_while_its_long_entry_is_applied(new_members, mon
     monkeypatch.setattr("raftkv.server.node.ticks.TICK_S", 3600.0)  # the test ticks
     members = new_members(1, STEADY)
 
+    def tick(node):
+        for part in node._parts:
+            part.tick()
+
     def take_long():
         pause()
         proposer = leader.server.proposer
@@ -103,10 +107,7 @@ def test_call_does_not_time_out_while_its_long_entry_is_applied(new_members, mon
 
     members.start()
     leader = members.leader()
-    wait_until(
-        lambda: leader._sizer.tick() or leader.apis.tick() or leader.host.etcd_api_enabled,
-        "the leader has written its settings",
-    )
+    wait_until(lambda: tick(leader) or leader.host.etcd_api_enabled, "the leader has written its settings")
     with Calls(members.addresses[1]) as calls:
         calls.KV.Put(key=b"k", value=b"v")
         pause, leader.state.pause = leader.state.pause, take_long
