@@ -220,8 +220,8 @@ def _checked_login(user: str | None, password: FilePath | None) -> tuple[str | N
         return user, lambda: text
     if isinstance(password, os.PathLike):
         path = Path(password)
-        _read_password(path)
-        return user, partial(_read_password, path)
+        text = _read_password(path)
+        return user, partial(_read_password, path) if path.is_file() else lambda: text  # a pipe can be read only once
     # The message does not show the value: it may be the password, only with a wrong type.
     raise WrongType(f"password must be str, or the Path of a file, not {type(password).__name__}")
 

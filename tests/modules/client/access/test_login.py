@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import os
 import pickle
 import threading
 from itertools import count
@@ -22,6 +23,7 @@ from raftkv.common.system.unpatched_clock import monotonic
 from tests.modules.client.timeouts import timeout_of
 from tests.support.fake_cluster import FakeCluster
 from tests.support.fake_users import FakeUsers
+from tests.support.platforms import needs_posix
 from tests.support.processes import wait_until
 
 SECRET = "s3cret-word"
@@ -227,3 +229,14 @@ def test_invalid_arguments_are_refused_when_the_client_is_made(arguments, text):
 def test_password_file_may_have_a_byte_order_mark(encoding, tmp_path):
     (tmp_path / "password").write_bytes("sécret\r\n".encode(encoding))
     assert make_access(user="ann", password=tmp_path / "password").login.password() == "sécret"
+
+
+@needs_posix
+def test_password_may_come_from_a_pipe():
+    """As with `--password-file <(command)` in a shell."""
+    reading, writing = os.pipe()
+    with open(reading, "rb"):
+        with open(writing, "wb") as pipe:
+            pipe.write(b"secret\n")
+        login = make_access(user="ann", password=Path(f"/dev/fd/{reading}")).login
+        assert [login.password(), login.password()] == ["secret", "secret"]
