@@ -16,3 +16,4 @@ else:
     from raftkv.common.system.packages import allow_fallbacks
 
     allow_fallbacks()
+    import raftkv.tools.console.startup  # noqa: F401  to handle a missing package and Ctrl-C during the other imports

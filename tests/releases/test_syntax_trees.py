@@ -18,34 +18,34 @@ HARMLESS = {
     "state/etcd/responses.py: RangeReader.read 2a7f8100": "only decides whether the response is sent",
     "state/text_commands.py: parse_text b4136cf9": "four words are too many for each command, as more were",
     "state/key_index.py: KeyIndex.__slots__ 85ac18d2": "adds a count that only decides when keys are sorted",
-    "state/key_index.py: KeyIndex.__init__ dde7cff6": "sets that count",
+    "state/key_index.py: KeyIndex.__init__ 92be5b5d": "sets that count",
     "state/key_index.py: KeyIndex.merge ac5afc7a": "resets that count",
     "state/key_index.py: KeyIndex.replace 7bbfb846": "resets that count",
     "state/key_index.py: KeyIndex._prepare 127b0fc5": "may bring more than the range up to date",
-    "state/coordination/job_index.py: JobIndex.__init__ c8089f3b": "no order or pause before version 11",
+    "state/coordination/job_index.py: JobIndex.__init__ e998a60e": "no order or pause before version 11",
     "state/coordination/job_index.py: JobIndex.free e259f6e8": "no order or pause before version 11",
     "state/coordination/job_index.py: JobIndex.most_urgent 929941af": "no order or pause before version 11",
-    "state/coordination/job_index.py: JobIndex.update 051c2aac": "no order or pause before version 11",
+    "state/coordination/job_index.py: JobIndex.update ff69bc23": "no order or pause before version 11",
     "state/coordination/job_index.py: JobIndex._update_job 80286f89": "no order or pause before version 11",
     "state/coordination/job_index.py: JobIndex._if_free b90ce2e8": "no order or pause before version 11",
     "state/coordination/queues.py: _encode_job 5f7775dd": "no order or pause before version 11",
-    "state/coordination/queues.py: _put ff758419": "differs only with an ordering key, of version 11",
+    "state/coordination/queues.py: _put 77145af7": "differs only with an ordering key, of version 11",
     "state/coordination/locks.py: lock_shared c1b35493": "refuses only from LOCK_KINDS_VERSION on",
     "state/coordination/locks.py: lock 3483ed52": "refuses only from LOCK_KINDS_VERSION on",
     "state/coordination/queue_table.py: QueueIndex.free b5169e98": "no order or pause before version 11",
     "state/coordination/queue_table.py: QueueIndex a622ee8e": "no order or pause before version 11",
     "state/coordination/queue_table.py: _pack 804e19cb": "no order or pause before version 11",
-    "state/store.py: Store.restore_keys b9d1b255": "enables orders and pauses from ORDER_VERSION on",
-    "state/machine.py: StateMachine.apply de4f9772": "there are orphans only from ORDER_VERSION on",
+    "state/store.py: Store.restore_keys c3fdaa74": "enables orders and pauses from ORDER_VERSION on",
+    "state/machine.py: StateMachine.apply 8bb49228": "there are orphans only from ORDER_VERSION on",
     "state/machine.py: StateMachine.restore 2089eff3": "enables orders and pauses from ORDER_VERSION on",
-    "state/machine.py: StateMachine._adopt_settings 863436c0": "enables orders and pauses from ORDER_VERSION on",
-    "state/machine.py: StateMachine._delete_overdue 2926a088": "there are orphans only from ORDER_VERSION on",
-    "state/operations.py: execute_operations d6b6387b": "there are orphans only from ORDER_VERSION on",
+    "state/machine.py: StateMachine._adopt_settings 4b41d619": "enables orders and pauses from ORDER_VERSION on",
+    "state/machine.py: StateMachine._delete_overdue 237b6437": "there are orphans only from ORDER_VERSION on",
+    "state/operations.py: execute_operations 59c7c288": "there are orphans only from ORDER_VERSION on",
     "state/entries.py: _GROUPED 59568d01": "an operation of version 11",
     "protocol/operations.py: OPERATIONS[Code.PUT_ORDERED_JOB] 9d395da7": "an operation of version 11",
-    "protocol/operations.py: OPERATIONS[Code.PAUSE_QUEUE] 69043c33": "an operation of version 11",
+    "protocol/operations.py: OPERATIONS[Code.PAUSE_QUEUE] 762d1a12": "an operation of version 11",
     "state/operations.py: EFFECTS[Code.PUT_ORDERED_JOB] 6f903f0e": "an operation of version 11",
-    "state/operations.py: EFFECTS[Code.PAUSE_QUEUE] b468976e": "an operation of version 11",
+    "state/operations.py: EFFECTS[Code.PAUSE_QUEUE] 854f7a16": "an operation of version 11",
 }
 """The definitions that differ from the last release's, each with one line on why no replica can diverge, such as
 `"state/sorting.py: is_unsorted 1a2b3c4d": "only decides when the keys are sorted"`. The test prints the key. It ends
@@ -137,7 +137,7 @@ def test_state_machine_has_the_code_of_the_last_release(tmp_path):
 
 RELEASE = {
     "state/a.py": '''
-from raftkv.common.protocol import b as keys
+from raftkv.protocol import b as keys
 class Store(NamedTuple):
     first: int
     second: int = 0

@@ -279,7 +279,7 @@ def clock_uses(tree: ast.AST, in_loop: bool = False) -> Iterator[int]:
 def test_no_test_sleeps_or_limits_the_elapsed_time() -> None:
     """The simulated programs sleep in virtual time."""
     suspect = re.compile(rf"\bsleep\(|Event\(\)\.wait|Timer\(|select\(|{_NOW}")
-    paths = files(r"tests/(?!simulation/programs/).*\.py")
+    paths = files(r"tests/(?!(harness/)?simulation/programs/).*\.py")
     texts = {name: path.read_text(encoding="utf-8") for name, path in paths.items()}
     found = {name: [*clock_uses(ast.parse(text))] for name, text in texts.items() if suspect.search(text)}
     assert {name: lines for name, lines in found.items() if len(lines) != len(NEED_REAL_TIME.get(name, ()))} == {}

@@ -1,7 +1,6 @@
 """Runs a log on this version's state machine and on a release's, as two members do during a rolling upgrade."""
 
 import os
-import pickle
 import subprocess
 import sys
 from dataclasses import replace
@@ -60,7 +59,7 @@ class Comparison:
         _, self._released_version = self._responses()
 
     def _responses(self):
-        return [pickle.load(process.stdout) for process in self._processes]
+        return [outcomes.receive(process.stdout) for process in self._processes]
 
     def _difference_in(self, log):
         if not self._processes:

@@ -4,6 +4,7 @@ As a program, it writes its version of the state machine, and then responds to e
 """
 
 import pickle
+import re
 import sys
 from types import SimpleNamespace
 from zlib import crc32
@@ -95,7 +96,19 @@ def send(message, stream):
     stream.flush()
 
 
+class _Unpickler(pickle.Unpickler):
+    """Finds the state machine's classes in this release, although their folder has moved since 1.10.0."""
+
+    def find_class(self, module, name):
+        package = StateMachine.__module__.removesuffix(".machine")
+        return super().find_class(re.sub(r"^raftkv(\.core)?\.state\b", package, module), name)
+
+
+def receive(stream):
+    return _Unpickler(stream).load()
+
+
 if __name__ == "__main__":
     send(STATE_VERSION, sys.stdout.buffer)
     while sys.stdin.buffer.peek():
-        send(outcomes(*pickle.load(sys.stdin.buffer)), sys.stdout.buffer)
+        send(outcomes(*receive(sys.stdin.buffer)), sys.stdout.buffer)

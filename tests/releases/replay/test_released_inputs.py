@@ -5,7 +5,6 @@ a refactoring changes the entries.
 """
 
 import os
-import pickle
 import sys
 from contextlib import closing
 from pathlib import Path
@@ -15,6 +14,7 @@ import pytest
 from raftkv.core.raft.types import Entry, EntryKind
 from tests.harness.replay import export
 from tests.harness.replay.comparison import Comparison
+from tests.harness.replay.outcomes import receive
 from tests.harness.replay.plugin import fail_for
 from tests.harness.replay.recording import Log
 from tests.support.long_tests import slow_test
@@ -40,7 +40,7 @@ def export_logs(release, keywords, file):
 def logs_in(file):
     with file.open("rb") as stream:
         while stream.peek():
-            origin, snapshot, rows, assigned = pickle.load(stream)
+            origin, snapshot, rows, assigned = receive(stream)
             entries = [Entry(index, term, EntryKind(kind), *rest) for index, term, kind, *rest in rows]
             yield Log(f"the last release's {origin}", snapshot, entries, assigned)
 

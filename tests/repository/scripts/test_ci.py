@@ -8,6 +8,7 @@ import sys
 from collections import Counter
 from fnmatch import fnmatch
 from functools import cache
+from pathlib import Path
 
 import pytest
 import yaml
@@ -142,8 +143,8 @@ KINDS = {
     **{tier: f"@{tier}_test" for tier in TIERS},
     **{f"{tier}_alone": f"@{tier}_test\n@pytest.mark.alone" for tier in TIERS[1:]},
 }
-FOLDERS = "raft", "storage", "client", "new", "hosts", "vm"
-FILES = [f"tests/{folder}/test_{folder}_{n}.py" for folder in FOLDERS for n in range(4)]
+FOLDERS = "modules/core/raft", "modules/core/storage", "modules/client", "new", "hosts", "vm"
+FILES = [f"tests/{folder}/test_{Path(folder).name}_{n}.py" for folder in FOLDERS for n in range(4)]
 FILES += ["tests/repository/test_packaging.py"]
 TESTS = [f"{file}::test_{kind}" for file in FILES for kind in KINDS if "packaging" not in file or "alone" not in kind]
 WITHOUT_HOSTS = [test for test in TESTS if not test.startswith(("tests/hosts/", "tests/vm/"))]
@@ -195,9 +196,8 @@ def test_the_weekly_parts_together_run_the_long_form_of_every_test_once(machine,
     assert selected(machine, "3.13 long") == Counter(TESTS)
     assert {*selected(machine, "3.13").values()} == {1}
     named = {*re.findall(r"tests/[\w/.]+", " ".join(machine.commands()))}
-    assert named == {f"tests/{name}" for name in ("raft", "storage", "hosts", "vm", "test_packaging.py")}, (
-        "use a marker"
-    )
+    expected = "modules/core/raft", "modules/core/storage", "hosts", "vm", "repository/test_packaging.py"
+    assert named == {f"tests/{name}" for name in expected}, "use a marker"
 
 
 @pytest.mark.parametrize("version", ["3.10", "3.15"])

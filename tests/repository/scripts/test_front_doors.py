@@ -136,7 +136,7 @@ def test_node_for_production_refuses_to_fall_back(sign, bare, tmp_path):
 
 
 @slow_test
-@pytest.mark.parametrize(("name", "module"), [("raftkv-node", "cli.node"), ("raftkv-etcd", "cli.etcd.main")])
+@pytest.mark.parametrize(("name", "module"), [("raftkv-node", "tools.daemon.main"), ("raftkv-etcd", "tools.etcd.main")])
 def test_installed_node_refuses_to_fall_back(name, module, bare, tmp_path):
     (tmp_path / name).write_text(f"from raftkv.{module} import main\n")
     assert_one_line(python(bare, tmp_path / name), 1, f"{name}: the package ")

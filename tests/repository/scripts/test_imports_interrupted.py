@@ -63,7 +63,9 @@ def test_ctrl_c_during_the_imports_ends_a_program_silently(
     assert (done.status, done.stdout, done.stderr) == (status, "", "")
 
 
-@pytest.mark.parametrize(("name", "module", "status"), [("raftkv", "__main__", 130), ("raftkv-node", "cli.node", 0)])
+@pytest.mark.parametrize(
+    ("name", "module", "status"), [("raftkv", "__main__", 130), ("raftkv-node", "tools.daemon.main", 0)]
+)
 def test_ctrl_c_during_the_imports_ends_an_installed_command_silently(
     name: str, module: str, status: int, tmp_path: Path
 ) -> None:
@@ -76,7 +78,7 @@ def test_ctrl_c_during_the_imports_ends_an_installed_command_silently(
 
 
 def test_little_is_imported_before_ctrl_c_is_handled() -> None:
-    program = "import sys, raftkv.cli; print({'typing', 'pathlib'} & {*sys.modules})"
+    program = "import sys, raftkv.tools.daemon; print({'typing', 'pathlib'} & {*sys.modules})"
     assert run([sys.executable, "-S", "-c", program], ROOT).stdout == "set()\n"
 
 
@@ -108,7 +110,7 @@ def test_a_program_whose_ctrl_c_is_ignored_goes_on_ignoring_it(tmp_path: Path) -
 @slow_variants
 def test_installed_command_names_a_missing_package_in_one_line(command: str, package: str, tmp_path: Path) -> None:
     name, *words = command.split()
-    module = "__main__" if name == "raftkv" else "cli.node"
+    module = "__main__" if name == "raftkv" else "tools.daemon.main"
     (tmp_path / name).write_text(f"import sys\nfrom raftkv.{module} import main\nsys.exit(main())\n")
     (tmp_path / "sitecustomize.py").write_text(f"import sys\nsys.modules[{package!r}] = None\n")
     done = run([sys.executable, name, *words], tmp_path, 60, env={**os.environ, "PYTHONPATH": f"{tmp_path}:{ROOT}"})

@@ -69,10 +69,10 @@ def test_snapshot_of_a_replica_that_does_not_respond_fails_instead_of_being_empt
 
 def test_snapshot_needs_no_temporary_file_and_announces_its_size(monkeypatch, tmp_path):
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "missing"))
-    machine, backend = Machine(), SimpleNamespace(header=lambda revision: None)
+    machine, proposer = Machine(), SimpleNamespace(header=lambda revision: None)
     for number in range(90):
         machine.write(b"%d" % number, bytes(9000))
-    server = Mock(backend=backend, limits=LIMITS, read_locally=lambda read: read(machine))
+    server = Mock(proposer=proposer, limits=LIMITS, read_locally=lambda read: read(machine))
     *pieces, last = Maintenance(server).snapshot()
     data = b"".join(piece.blob for piece in pieces)
     assert (len(pieces[0].blob) + pieces[0].remaining_bytes, pieces[-1].remaining_bytes) == (len(data), 0)
