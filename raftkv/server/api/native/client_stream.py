@@ -62,7 +62,7 @@ class ClientStream:
         self._is_catching_up = False
         """Whether a thread is processing the waiting requests. They go before all new ones."""
         self._is_postponed = False
-        """Whether the first waiting request takes large jobs, and waits for the next wave (large_takes.py)."""
+        """Whether the first waiting request takes large jobs, and waits for the next wave (`LargeTakes`)."""
         self._unsent = 0
         """The number of requests whose processing has begun, and whose responses are not sent yet."""
         self._unsent_bytes = 0

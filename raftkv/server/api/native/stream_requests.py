@@ -30,7 +30,7 @@ from raftkv.common.protocol.operations import (
 )
 from raftkv.common.protocol.relay import PING
 from raftkv.common.rpc import StatusCode
-from raftkv.common.rpc.call import Call
+from raftkv.common.rpc.call import Call, at_end
 from raftkv.common.rpc.errors import RpcError
 from raftkv.core.replica.inputs import FollowerWaits, NotLeader, Unknown
 from raftkv.core.state.etcd.responses import LargeResponse
@@ -49,12 +49,12 @@ from raftkv.server.api.native.replies import (
     with_responses,
 )
 from raftkv.server.api.native.stream_meter import BATCH, GET, StreamMeter
-from raftkv.server.api.native.stream_waits import LOCKS, StreamWaits
 from raftkv.server.services.admission.budgets import MAX_UNSENT_OF_STREAM, size_of_list
 from raftkv.server.services.admission.limits import ONLY_MEMBERS, invalid
 from raftkv.server.services.auth.authorize import Authorization, serve_authorized
 from raftkv.server.services.auth.callers import Caller, denied
 from raftkv.server.services.auth.permissions import permissions_of
+from raftkv.server.services.coordination.client_waits import LOCKS, ClientWaits
 from raftkv.server.services.failures import MALFORMED, PERMISSION_DENIED, UNKNOWN_METHOD
 from raftkv.server.services.methods import Method
 from raftkv.server.services.observation.subjects import UNKNOWN, kind_of_method
@@ -127,7 +127,7 @@ class StreamRequests:
         self._call = call
         self._server = context.server
         self._service = context.server.leader_only
-        self._waits: StreamWaits | None = None
+        self._waits: ClientWaits | None = None
         self._meter = StreamMeter(context.server, call, caller) if call.account.is_limited else None
         """None for a member's stream, since that member has already counted the requests that it forwards."""
         self.stream = ClientStream(context, call, self._take, self._meter.client if self._meter else None)
@@ -197,7 +197,7 @@ class StreamRequests:
     def _write(self, request: wire.ClientRequest, batch: bytes, is_forwarded: bool) -> None:
         if is_forwarded:
             self._require_member()
-        waits = self._stream_waits() if has_any(codes_of(batch), LOCKS) else None
+        waits = self._client_waits() if has_any(codes_of(batch), LOCKS) else None
         respond = partial(self._respond_to_write, request.id, is_forwarded, waits)
         self._service.write(self, request.id, batch, respond, request.auth_revision if is_forwarded else None)
 
@@ -205,7 +205,7 @@ class StreamRequests:
         self,
         id: int,
         is_forwarded: bool,
-        waits: StreamWaits | None,
+        waits: ClientWaits | None,
         batch: bytes,
         refused: Refusals,
         results: Sequence[Result],
@@ -289,8 +289,14 @@ class StreamRequests:
         else:
             run_steps(server.leases.remaining(request.time_to_live), respond)
 
-    def _stream_waits(self) -> StreamWaits:
-        self._waits = self._waits or StreamWaits(self.context, self._call, self.stream)
+    def _client_waits(self) -> ClientWaits:
+        if self._waits is None:
+            server = self._server
+            wake = partial(_send_wakeup, self.stream)
+            budget = self._service.budget
+            self._waits = ClientWaits(server.proposer, server.waits, budget, self.account, server.leases.min_ttl, wake)
+            self.stream.waits = self._waits.waiters
+            at_end(self._call, self._waits.close)
         return self._waits
 
     def _require_member(self) -> None:
@@ -306,7 +312,7 @@ class StreamRequests:
             raise _NOT_LEADER.new()
         request_type, method_of = CALLS.get(request.call, _UNKNOWN_CALL)
         if request.call == "Wait":
-            request_type, method_of = wire.WaitRequest, lambda _: self._stream_waits().wait
+            request_type, method_of = wire.WaitRequest, lambda _: self._client_waits().wait
         data = request.message
         try:
             if len(data) > SMALL_REQUEST_BYTES and (refusal := self._refusal_of(request_type, data)):
@@ -366,3 +372,7 @@ class StreamRequests:
         if self._meter is not None:
             self._meter.end(reply, self.caller)
         self.stream.respond(reply, reserved, encode, may_wait)
+
+
+def _send_wakeup(stream: ClientStream, token: int, revision: int) -> None:
+    stream.notify(wire.ClientReply(wakeups=[wire.Wakeup(token=token, revision=revision)]))

@@ -14,5 +14,6 @@ A native write takes these steps, which `LeaderOnly.write` lists from top to bot
 5. Run: `Proposer.run_round` passes all that the event loop has queued to the replica (node/rounds.py).
 6. Respond: once the entry is applied, the waiter releases the memory, and passes the results to the API.
 
-A read skips step 1, and its step 4 is `Proposer.linearize`, which every linearizable read passes at the leader.
+A read skips step 1, and its step 4 is `Proposer.linearize`, which every linearizable read passes at the leader. Without
+a lease, the read waits there for a quorum's confirmation.
 """

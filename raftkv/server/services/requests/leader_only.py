@@ -145,10 +145,11 @@ class LeaderOnly:
         if not batch:
             finish([])
             return
-        waiter = _LeaderOnlyWaiter(self, requester, id, len(batch), finish, bytes_to_take(self._host.state.jobs, batch))
+        taken = bytes_to_take(self._host.state.jobs, batch)
+        waiter = _LeaderOnlyWaiter(self, requester, id, len(batch), finish, is_write=True, taken=taken)
         if self.budget.used > UNCOUNTED_BYTES and codes.translate(None, GRANT_NOTHING):
             waiter.end_grants = self._leases.limit.count_pending(batch)
-        self._proposer.propose(proposal_of(batch, revision), waiter, bool(waiter.taken), order.stream)
+        self._proposer.propose(proposal_of(batch, revision), waiter, taken > 0, order.stream)
 
     def write_text(
         self, requester: Requester, operation: Operation, text: str, respond: Callable[[bytes, Sequence[Result]], None]
@@ -167,7 +168,7 @@ class LeaderOnly:
         def finish(results: Sequence[Result]) -> None:
             respond(batch, requester.order.end(results, caller.revision, False))
 
-        waiter = _LeaderOnlyWaiter(self, requester, 0, len(text.encode()), finish, taken=0)
+        waiter = _LeaderOnlyWaiter(self, requester, 0, len(text.encode()), finish, is_write=True)
         self._proposer.propose(proposal_of(batch, caller.revision, text), waiter)
         return True
 
@@ -267,8 +268,6 @@ class _LeaderOnlyWaiter:
     """Holds the memory of a request until it has an outcome, even if its call ends earlier, and then responds (a
     `ReplicaCaller`)."""
 
-    __slots__ = ("_finish", "_id", "_requester", "_reserved", "_run_long", "_service", "end_grants", "taken")
-
     def __init__(
         self,
         service: LeaderOnly,
@@ -276,12 +275,13 @@ class _LeaderOnlyWaiter:
         id: int,
         size: int,
         finish: Done,
-        taken: int | None = None,
+        is_write: bool = False,
+        taken: int = 0,
         run_long: RunInBackground | None = None,
     ) -> None:
-        """Reserve `size` bytes for the request, or raise RpcError. `taken` is None for a read. For a write it is the
-        size of the large jobs that it takes, which is reserved in advance, since a write can't be refused afterwards.
-        `run_long` is given if the result is a `KeyList`."""
+        """Reserve `size` bytes for the request, or raise RpcError. `taken` is the size of the large jobs that a write
+        takes. It is reserved for the response in advance, since a write can't be refused afterwards. `run_long` is
+        given if the result is a `KeyList`."""
         if taken:
             service.response_budget.reserve(taken, requester.account)
         try:
@@ -297,7 +297,8 @@ class _LeaderOnlyWaiter:
         self._id = id
         self._finish = finish
         self._run_long = run_long
-        self.taken = taken
+        self._is_write = is_write
+        self._taken = taken
         self.end_grants: Callable[[], None] | None = None
         """Set if the write's grants of leases count as pending."""
 
@@ -311,7 +312,6 @@ class _LeaderOnlyWaiter:
             return
         service = self._service
         requester = self._requester
-        is_write = self.taken is not None
         if self.end_grants is not None:
             self.end_grants()
         service.budget.release(self._reserved, requester.account)
@@ -319,9 +319,9 @@ class _LeaderOnlyWaiter:
             try:
                 self._finish(outcome.results if isinstance(outcome, Applied) else outcome.value)
             except RpcError as error:
-                requester.fail(self._id, error, is_write)
+                requester.fail(self._id, error, self._is_write)
         else:
-            requester.fail(self._id, NOT_STORABLE if isinstance(outcome, Refused) else outcome, is_write)
-        if self.taken:
-            service.response_budget.release(self.taken, requester.account)
-            service.large_takes.add(-self.taken)
+            requester.fail(self._id, NOT_STORABLE if isinstance(outcome, Refused) else outcome, self._is_write)
+        if self._taken:
+            service.response_budget.release(self._taken, requester.account)
+            service.large_takes.add(-self._taken)

@@ -1,4 +1,4 @@
-"""Lets the client of one stream wait for jobs and locks (services/coordination/waits.py).
+"""Lets the client of one stream wait for jobs and locks (waits.py).
 
 The call "Wait" begins a wait. So does a lock operation whose ticket has to queue behind others, which saves the client
 a call. The operation's argument `waits` is then the token that identifies the wait.
@@ -6,19 +6,19 @@ a call. The operation's argument `waits` is then the token that identifies the w
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
 from raftkv.common.protocol.operations import OPERATIONS, Code, Result, Status, codes_where, decode_fields
-from raftkv.common.rpc.call import Call, at_end
 from raftkv.common.rpc.errors import RpcError
+from raftkv.common.rpc.sockets.accounts import Account
 from raftkv.core.state.machine import StateMachine
-from raftkv.server.api.native.client_stream import ClientStream
-from raftkv.server.api.native.context import ClientContext
+from raftkv.server.services.admission.budgets import RequestBudget
 from raftkv.server.services.auth.callers import Caller
-from raftkv.server.services.coordination.waits import Waiter
+from raftkv.server.services.coordination.waits import Waiter, Waits
 from raftkv.server.services.methods import Respond
+from raftkv.server.services.requests.proposer import Proposer
 from raftkv.wire import raft_pb2 as wire
 
 LOCKS: Final = codes_where(lambda row: "waits" in row.layout.numbers)
@@ -26,27 +26,42 @@ _BYTES_PER_QUEUE: Final = 256
 """The bytes that a wait counts in the budget for each of its queues, since it has a place among the waiters of each."""
 
 
-class StreamWaits:
+class ClientWaits:
     """The waits of one stream. A wait counts towards the budget for waiting requests, but not towards the pending
     requests of the stream."""
 
-    def __init__(self, context: ClientContext, call: Call, stream: ClientStream) -> None:
-        self._server = context.server
-        self._budget = context.requests
-        self._account = call.account
-        self._stream = stream
-        self._waiters: dict[int, tuple[Waiter, int]] = {}
+    def __init__(
+        self,
+        proposer: Proposer,
+        waits: Waits,
+        budget: RequestBudget,
+        account: Account,
+        min_lease_ttl: int,
+        notify: Callable[[int, int], None],
+    ) -> None:
+        """`notify` sends the client the token and the revision of a `Wakeup`."""
+        self._proposer = proposer
+        self._waits = waits
+        self._budget = budget
+        self._account = account
+        self._min_lease_ttl = min_lease_ttl
+        self._notify = notify
+        self._is_closed = False
+        self.waiters: dict[int, tuple[Waiter, int]] = {}
         """Token -> the waiter and its part of the budget. Guarded by the replica's lock."""
-        stream.waits = self._waiters
-        at_end(call, lambda: self._server.proposer.run_locked(lambda _: self._end([*self._waiters])))
+
+    def close(self) -> None:
+        """End all waits, since the stream has ended."""
+        self._is_closed = True
+        self._proposer.run_locked(lambda _: self._end([*self.waiters]))
 
     def wait(self, request: wire.WaitRequest, caller: Caller, respond: Respond) -> None:
         def begin(_: StateMachine) -> wire.WaitResponse:
             self._end([*request.ended])
             revision = self._begin(request.token, request.name, request.lease, request.is_shared) if request.name else 0
-            return wire.WaitResponse(revision=revision, min_lease_ttl=self._server.leases.min_ttl)
+            return wire.WaitResponse(revision=revision, min_lease_ttl=self._min_lease_ttl)
 
-        self._server.proposer.read_as_leader(begin, respond)
+        self._proposer.read_as_leader(begin, respond)
 
     def applied(self, batch: bytes, results: Sequence[Result]) -> None:
         """Begin the waits of a batch. Call this with the replica's lock."""
@@ -65,24 +80,21 @@ class StreamWaits:
     def _begin(self, token: int, name: bytes, lease: int, is_shared: bool) -> int:
         """Begin a wait, and return 0. If there is no need to wait, return the revision of a `Wakeup` instead."""
         self._end([token])
-        machine = self._server.host.state
+        machine = self._proposer.host.state
         waiter = Waiter(name, lease, is_shared, partial(self._wake, token))
-        revision = self._server.waits.ask(machine, waiter, takes_turns=bool(token))
-        if token and not revision and not self._stream.is_over:
+        revision = self._waits.ask(machine, waiter, takes_turns=bool(token))
+        if token and not revision and not self._is_closed:
             size = len(name) + _BYTES_PER_QUEUE * len(waiter.queues)
-            self._waiters[token] = waiter, self._budget.reserve(size, self._account)
-            self._server.waits.add(machine, waiter)
+            self.waiters[token] = waiter, self._budget.reserve(size, self._account)
+            self._waits.add(machine, waiter)
         return revision
 
     def _wake(self, token: int, revision: int) -> None:
-        self._budget.release(self._waiters.pop(token)[1], self._account)
+        self._budget.release(self.waiters.pop(token)[1], self._account)
         self._notify(token, revision)
-
-    def _notify(self, token: int, revision: int) -> None:
-        self._stream.notify(wire.ClientReply(wakeups=[wire.Wakeup(token=token, revision=revision)]))
 
     def _end(self, tokens: list[int]) -> None:
         for token in tokens:
-            if found := self._waiters.pop(token, None):
+            if found := self.waiters.pop(token, None):
                 self._budget.release(found[1], self._account)
-                self._server.waits.remove(found[0])
+                self._waits.remove(found[0])
