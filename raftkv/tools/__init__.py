@@ -10,5 +10,6 @@
     local/        `raftkv serve`, and starting nodes on this machine
     console/      what all programs share: arguments, errors, signals and the standard streams
 
-Begin with subcommands.py, which names the module of each subcommand.
+Begin with subcommands.py, which names the module of each subcommand. page_checks.py gives a node the checks of
+DOCTOR for its web page.
 """

@@ -163,6 +163,18 @@ def test_health_check_finds_a_port_that_responds_to_it(alone):
         assert check_health(alone.members, NodeConfig(**settings)) == ""
 
 
+@pytest.mark.parametrize(("transport", "setting"), [("builtin", "MONITORING_LISTEN"), ("grpcio", "HTTP_LISTEN")])
+@pytest.mark.parametrize("taken", [0, 1])
+def test_address_in_use_leaves_the_directory_and_the_other_address_alone(tmp_path, transport, setting, taken):
+    addresses = free_addresses(2)
+    arguments = 1, addresses[0], tmp_path / "data", {"TRANSPORT": transport, setting: addresses[1]}
+    host, _, port = addresses[taken].rpartition(":")
+    with socket.create_server((host, int(port))), pytest.raises(OSError, match="another process uses it"):
+        RaftNode(*arguments)
+    assert not (tmp_path / "data").exists()
+    RaftNode(*arguments).close()
+
+
 def test_unix_socket_replaces_only_an_abandoned_one(tmp_path, sockets, alone):
     def start(path):
         return RaftNode(1, [address], tmp_path / "data", {"CLIENT_LISTEN": f"unix://{path}"})
