@@ -1,4 +1,4 @@
-"""The functions of Winsock that Python does not offer. Only system.py imports this module."""
+"""The functions of Winsock that Python does not offer. Only sockets.py imports this module."""
 
 from __future__ import annotations
 

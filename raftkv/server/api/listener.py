@@ -50,7 +50,7 @@ _WAITING_FOR_EACH: Final = 4
 default limits, five clients can each begin as many calls as one connection allows (900). With 10, a burst of 9,900
 calls could make the leader lose its leadership on a busy machine."""
 _LOGINS: Final = 100
-"""The most pending calls with a name and a password. Each takes tens of milliseconds (access/passwords.py)."""
+"""The most pending calls with a name and a password. Each takes tens of milliseconds (users/passwords.py)."""
 _LOGINS_AT_ONCE: Final = 10
 """The most logins that are processed at the same time. Further logins wait in `Listener.logins`, which limits how many
 of them may come from one address."""

@@ -104,7 +104,7 @@ def check_is_member(member: int, members: Mapping[int, str]) -> None:
 
 
 def add_ssh(parser: argparse.ArgumentParser) -> None:
-    """Add the options with which a command reaches the members through ssh (cluster/ssh/tunnels.py)."""
+    """Add the options with which a command reaches the members through ssh (deploy/ssh/tunnels.py)."""
     group = parser.add_argument_group(
         "if the machines are reachable only through ssh", "`raftkv apply --help` explains the details."
     )

@@ -1,6 +1,6 @@
 """Receives a snapshot from the leader (the follower's side of InstallSnapshot).
 
-The thread of the call writes the chunks to a file (`IncomingSnapshot`, snapshot_protocol.py), acknowledges each, and
+The thread of the call writes the chunks to a file (`IncomingSnapshot`, protocol.py), acknowledges each, and
 decodes the whole file. It does this without the replica's lock, under which the algorithm runs, so this member still
 responds to heartbeats. Then it passes the leader's message to the Raft algorithm. If the algorithm still needs the
 snapshot, the replica installs the file and the decoded state in one step.

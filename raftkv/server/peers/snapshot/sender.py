@@ -1,7 +1,7 @@
 """Sends snapshots to followers whose next entries the leader has compacted (the leader's side of InstallSnapshot).
 
 Each transfer has a thread and a connection of its own, so that heartbeats and entries never wait behind a snapshot.
-`OutgoingSnapshot` (snapshot_protocol.py) decides what to send next.
+`OutgoingSnapshot` (protocol.py) decides what to send next.
 
 At the end of every transfer that the Raft algorithm has requested, the algorithm gets an input: the follower's reply,
 or `Unreachable`. Nothing is retried here: the algorithm requests another transfer when the follower responds to a

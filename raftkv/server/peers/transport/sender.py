@@ -3,7 +3,7 @@
 A `PeerSender` never waits and never sends a request twice. It drops what it can't send now, and the algorithm repeats
 what still matters. Entries and heartbeats have a stream and a connection each, so that a heartbeat never waits behind
 entries in TCP. Votes have a third (control_stream.py). Every member keeps all three open, so that neither an election
-nor a new leader waits for a handshake. Snapshots are sent by snapshot_sender.py.
+nor a new leader waits for a handshake. Snapshots are sent by snapshot/sender.py.
 
 Only silence ends a stream, never the time that a request takes to arrive (link.py).
 """
