@@ -32,7 +32,7 @@ from raftkv.server.node.log_queue import QueuedLogger
 from raftkv.server.node.startup import Start, bind_ports, build_node, check_fallbacks, locate
 from raftkv.server.node.tls import check_members_can_connect, server_tls
 from raftkv.server.peers.bootstrap.types import CannotJoin, Misplaced
-from raftkv.server.services.host import BlockingCaller
+from raftkv.server.waiting import BlockingCaller
 from raftkv.tools.page_checks import page_checks
 from raftkv.version import __version__
 

@@ -6,6 +6,7 @@
     peers/      the other members: their transport, snapshot transfer, and bootstrapping a cluster
     web/        the page that shows a cluster
     config/     the settings
+    waiting.py  lets a thread wait for a response
 
 Begin with node/node.py for the parts, or with services/requests/ for the path of a request.
 """

@@ -252,7 +252,7 @@ NEED_REAL_TIME = {
     "tests/harness/nemesis/proxy.py": ["a link delays its data"],
     "tests/modules/server/node/test_delays.py": ["a running node measures a slow entry"],
     "tests/modules/server/node/test_idle.py": ["a running node measures a pause"],
-    "tests/modules/server/node/test_joining.py": ["a call uses up the time that it is given"],
+    "tests/modules/server/peers/bootstrap/test_joining.py": ["a call uses up the time that it is given"],
     "tests/modules/server/node/test_node.py": ["a timer in grpcio's C code runs out"],
     "tests/processes/test_catching_up.py": ["the time in which real nodes catch up"],
     "tests/processes/test_deadlines.py": ["a key expires in other processes"],

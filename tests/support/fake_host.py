@@ -38,7 +38,6 @@ from raftkv.server.api.authenticator import Authenticator
 from raftkv.server.api.listener import Listener, ListenerLimits, new_sockets
 from raftkv.server.api.native.context import ClientContext
 from raftkv.server.api.native.service import NativeApi
-from raftkv.server.api.peer_calls import PeerApi, PeerCalls
 from raftkv.server.api.pools import Pools
 from raftkv.server.api.standard.health import register_health
 from raftkv.server.api.standard.reflection import register_reflection
@@ -48,6 +47,7 @@ from raftkv.server.peers.membership import Membership
 from raftkv.server.peers.snapshot.protocol import IncomingSnapshot
 from raftkv.server.peers.snapshot.receiver import SnapshotReceiver
 from raftkv.server.peers.transport.conversion import Request
+from raftkv.server.peers.transport.receiver import PeerApi, PeerCalls
 from raftkv.server.services.admission.limits import ServiceLimits
 from raftkv.server.services.auth.callers import Callers
 from raftkv.server.services.server import Server
@@ -355,8 +355,10 @@ def fake_node(
     receiver = SnapshotReceiver(host, IncomingSnapshot(lambda: storage.begin_snapshot()), notes.append)
     core = Server(host, limits, 1.0, pools.run_call)
     server = Listener(listening, sockets, pools, core, host.run_queued)
-    peer_calls = host.peer_calls = PeerCalls(core, 5.0, receiver, lambda *_: None, server.needs_proof)
-    peers = PeerApi(peer_calls, server, core.profiles)
+    peer_calls = host.peer_calls = PeerCalls(
+        host, core, 5.0, receiver, lambda *_: None, server.needs_proof, core.callers.admit_member
+    )
+    peers = PeerApi(peer_calls, server, core.profiles.respond)
     authenticator = Authenticator(core)
     native = NativeApi(core, authenticator, server)
     register_health(server.methods, server.client_loop)

@@ -21,13 +21,13 @@ from raftkv.server.api.http.metrics import Metrics
 from raftkv.server.api.listener import Listener
 from raftkv.server.api.native.founding import FoundingCalls
 from raftkv.server.api.native.service import NativeApi
-from raftkv.server.api.peer_calls import PeerApi, PeerCalls
 from raftkv.server.api.relay.follower import Relays
 from raftkv.server.api.standard.health import register_health
 from raftkv.server.api.standard.reflection import register_reflection
 from raftkv.server.api.state_gate import StateGate
 from raftkv.server.config import NodeConfig
 from raftkv.server.node.monitors.limit_metrics import LimitMetrics
+from raftkv.server.peers.transport.receiver import PeerApi, PeerCalls
 from raftkv.server.services.admission.states import State
 from raftkv.server.services.parts import Part
 from raftkv.server.services.server import Server
@@ -64,7 +64,7 @@ class Apis:
         self._has_users = False
         self._announced: dict[int, str] = {}
         """Member -> the client address that was last announced, for the members with separate addresses for clients."""
-        self.peers = PeerApi(peer_calls, listener, server.profiles)
+        self.peers = PeerApi(peer_calls, listener, server.profiles.respond)
         self.native = NativeApi(server, authenticator, listener, reachability)
         FoundingCalls(server, authenticator, listener)
         self.etcd = EtcdApi(server, authenticator, listener)

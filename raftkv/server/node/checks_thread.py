@@ -24,8 +24,8 @@ from raftkv.server.config import NodeConfig
 from raftkv.server.node.snapshot_thread import pause_after
 from raftkv.server.peers.transport.hash_exchange import HashSender
 from raftkv.server.services.admission.states import State
-from raftkv.server.services.host import BlockingCaller
 from raftkv.server.services.server import Server
+from raftkv.server.waiting import BlockingCaller
 
 log = logging.getLogger("raftkv")
 

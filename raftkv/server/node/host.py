@@ -1,4 +1,4 @@
-"""What the server, the APIs and the transfers of snapshots may ask of a member."""
+"""What the server, the APIs and the calls between members may ask of a member."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from raftkv.core.replica.inputs import Input, Reachable, Unreachable
 from raftkv.core.replica.replica import Replica
 from raftkv.core.storage.interface import LogStorage, SnapshotReader
 from raftkv.server.config import NodeConfig
-from raftkv.server.node.founding import Founding
 from raftkv.server.node.monitors.disk_monitor import DiskMonitor
 from raftkv.server.node.replica_lock import ReplicaLock
+from raftkv.server.peers.bootstrap.drivers.founding import Founding
 from raftkv.server.peers.confirmer import Confirmed
 from raftkv.server.peers.membership import Membership
 from raftkv.server.peers.registry import PeerRegistry
@@ -26,7 +26,7 @@ from raftkv.wire import raft_pb2 as wire
 
 
 class MemberHost:
-    """Implements `server.host.Host`, which describes the methods, and `snapshot_sender.SenderHost`."""
+    """Implements `server.host.Host`, which describes the methods, and `PeerHost` and `SenderHost` of peers/."""
 
     monitor: HostMonitor
     """The monitor measures the parts that are built on the host, so `NodeRuntime` sets it afterwards."""

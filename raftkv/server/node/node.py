@@ -34,13 +34,11 @@ from raftkv.core.replica.replica import Replica
 from raftkv.core.state.hooks import Hooks
 from raftkv.core.storage.interface import LogStorage
 from raftkv.server.api.listener import Listener
-from raftkv.server.api.peer_calls import PeerCalls
 from raftkv.server.api.pools import Pools
 from raftkv.server.config import NodeConfig
 from raftkv.server.node import start_and_stop
 from raftkv.server.node.apis import Apis, PageChecks
 from raftkv.server.node.checks_thread import ChecksThread
-from raftkv.server.node.founding import DEFAULT_START, Founding, StartMode
 from raftkv.server.node.host import MemberHost
 from raftkv.server.node.loading import DeferredHooks, recover
 from raftkv.server.node.member_addresses import MemberAddresses
@@ -60,15 +58,17 @@ from raftkv.server.node.sizing.memory import memory_limit
 from raftkv.server.node.sizing.sizer import Sizer
 from raftkv.server.node.snapshot_thread import SnapshotThread
 from raftkv.server.node.ticks import Ticks
+from raftkv.server.peers.bootstrap.drivers.founding import DEFAULT_START, Founding, StartMode
 from raftkv.server.peers.confirmer import Confirmer
 from raftkv.server.peers.registry import PeerRegistry
 from raftkv.server.peers.snapshot.protocol import IncomingSnapshot
 from raftkv.server.peers.snapshot.receiver import SnapshotReceiver
 from raftkv.server.peers.snapshot.sender import SnapshotSenders
+from raftkv.server.peers.transport.receiver import PeerCalls
 from raftkv.server.services.auth.strangers import Strangers
-from raftkv.server.services.host import BlockingCaller
 from raftkv.server.services.parts import Part
 from raftkv.server.services.server import Server
+from raftkv.server.waiting import BlockingCaller
 
 log = logging.getLogger("raftkv")
 
@@ -226,7 +226,13 @@ class NodeRuntime:
         listener = self.listener
         self._checks: ChecksThread = ChecksThread(self.server, self._replica, storage, config, self._fail)
         self._peer_calls = PeerCalls(
-            self.server, config.peer_timeout, self._receiver, self._checks.respond, listener.needs_proof
+            self.host,
+            self.server,
+            config.peer_timeout,
+            self._receiver,
+            self._checks.respond,
+            listener.needs_proof,
+            self.server.callers.admit_member,
         )
         self.apis = Apis(
             config,
@@ -341,7 +347,7 @@ class NodeRuntime:
         self._directory.start()
 
     def await_vote(self) -> None:
-        self._founding.await_vote(self.server)
+        start_and_stop.await_vote(self._replica.raft, self._config, self.server, self._founding)
 
     def decline_leadership(self) -> None:
         """From now on, do not take over from a leader that stops, since this node is about to stop too."""

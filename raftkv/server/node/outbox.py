@@ -14,7 +14,6 @@ from raftkv.core.raft.messages import AppendEntries, InstallSnapshot, Message, R
 from raftkv.core.replica.inputs import Input, Unreachable
 from raftkv.core.replica.replica import Replica
 from raftkv.core.storage.interface import FileSystem
-from raftkv.server.api.peer_calls import PeerCalls
 from raftkv.server.config import NodeConfig
 from raftkv.server.node.host import MemberHost
 from raftkv.server.node.monitors.message_log import MessageLog
@@ -22,6 +21,7 @@ from raftkv.server.node.replica_lock import ReplicaLock
 from raftkv.server.node.settings import sending_limits
 from raftkv.server.peers.membership import Membership
 from raftkv.server.peers.snapshot.sender import SnapshotSenders
+from raftkv.server.peers.transport.receiver import PeerCalls
 from raftkv.server.peers.transport.sender import PeerSender
 from raftkv.server.web.recorder import Recorder
 

@@ -20,9 +20,7 @@ from raftkv.core.replica.inputs import Input, SnapshotRequest, is_read, respond_
 from raftkv.core.replica.replica import Replica
 from raftkv.core.state.pauses import let_others_run
 from raftkv.core.storage.interface import LogStorage
-from raftkv.server.api.peer_calls import PeerCalls
 from raftkv.server.config import NodeConfig
-from raftkv.server.node.founding import Founding
 from raftkv.server.node.leader_lease import LeaseGuard
 from raftkv.server.node.monitors.disk_monitor import STALL_S
 from raftkv.server.node.monitors.message_log import MessageLog
@@ -30,11 +28,13 @@ from raftkv.server.node.monitors.monitor import Monitor
 from raftkv.server.node.replica_lock import ReplicaLock
 from raftkv.server.node.settings import first_settings
 from raftkv.server.peers.bootstrap import types as bootstrap
+from raftkv.server.peers.bootstrap.drivers.founding import Founding
 from raftkv.server.peers.delivery import report_deliveries
 from raftkv.server.peers.registry import PeerRegistry
 from raftkv.server.peers.snapshot.receiver import SnapshotReceiver
 from raftkv.server.peers.snapshot.sender import SnapshotSenders
 from raftkv.server.peers.transport.control_stream import PING_INTERVAL_S
+from raftkv.server.peers.transport.receiver import PeerCalls
 from raftkv.server.services.admission.states import State
 from raftkv.server.services.host import RunInBackground
 from raftkv.server.services.server import Server

@@ -26,7 +26,8 @@ from raftkv.server.node.leader_lease import initial_reason
 from raftkv.server.peers.transport.sender import SendingLimits
 from raftkv.server.services.admission.limits import ServiceLimits
 from raftkv.server.services.admission.member_rules import MemberRules
-from raftkv.server.services.host import BlockingCaller, Host
+from raftkv.server.services.host import Host
+from raftkv.server.waiting import BlockingCaller
 
 _ENTRY_OVERHEAD: Final = 10
 """The highest ratio of an entry's size on the wire to its payload. The shortest payload has 5 bytes, and such an entry

@@ -11,11 +11,12 @@ from raftkv.core.raft.core import Raft
 from raftkv.core.replica.inputs import Input, NotTransferred, TransferOutcome, Transferred, TransferRequest
 from raftkv.server.config import NodeConfig
 from raftkv.server.peers.bootstrap.cluster_identity import ClusterIdentity
+from raftkv.server.peers.bootstrap.drivers.founding import Founding
 from raftkv.server.peers.bootstrap.succession import TIMEOUTS_IN_DOUBT
 from raftkv.server.peers.registry import PeerRegistry
 from raftkv.server.services.admission.states import State
-from raftkv.server.services.host import Slot
 from raftkv.server.services.server import Server
+from raftkv.server.waiting import Slot
 
 log = logging.getLogger("raftkv")
 
@@ -26,7 +27,15 @@ _REPAIR_WAIT: Final = 1.5
 includes `peer_backoff`, by the end of which the leader must have tried to reach the member."""
 
 
-def await_vote(raft: Raft, config: NodeConfig, server: Server, cluster: ClusterIdentity) -> None:
+def await_vote(raft: Raft, config: NodeConfig, server: Server, founding: Founding) -> None:
+    """Block for a short time, if the member can't vote yet but probably will soon."""
+    if founding.was_empty:
+        _await_repair(raft, config, server, founding.identity)
+    elif raft.configuration.voters == {raft.id}:
+        _await_check(raft, config, server)
+
+
+def _await_repair(raft: Raft, config: NodeConfig, server: Server, cluster: ClusterIdentity) -> None:
     """For a voter with an empty directory: if its cluster runs, wait a little until the leader has given it its
     vote. Otherwise an operator could take the node for ready, and stop a member that the cluster still needs."""
     if cluster.awaits_init:
@@ -57,7 +66,7 @@ def await_vote(raft: Raft, config: NodeConfig, server: Server, cluster: ClusterI
         )
 
 
-def await_check(raft: Raft, config: NodeConfig, server: Server) -> None:
+def _await_check(raft: Raft, config: NodeConfig, server: Server) -> None:
     """Wait until the only voter of a forced or restored cluster has polled its former peers. Until then, the node is
     not ready to serve."""
     deadline = time.monotonic() + TIMEOUTS_IN_DOUBT * config.peer_timeout

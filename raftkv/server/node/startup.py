@@ -30,12 +30,12 @@ from raftkv.core.storage.superseded import mark_superseded, refuse_superseded
 from raftkv.server.api.listener import new_sockets
 from raftkv.server.config import NodeConfig
 from raftkv.server.node.apis import PageChecks
-from raftkv.server.node.founding import StartMode
 from raftkv.server.node.node import Fail, NodeRuntime
 from raftkv.server.node.ports import plan_ports
 from raftkv.server.node.settings import listener_limits
 from raftkv.server.node.sizing.memory import memory_limit
 from raftkv.server.node.tls import check_own_certificate
+from raftkv.server.peers.bootstrap.drivers.founding import StartMode
 from raftkv.server.peers.bootstrap.drivers.joining import RemotePeers
 from raftkv.server.peers.bootstrap.start import decide_repair, decide_start, identity_at
 from raftkv.server.peers.bootstrap.types import Action, CannotJoin, CommandLine, Place, State, Superseded

@@ -1,7 +1,7 @@
 """Logs what a member waits for while it can't serve: which peers it needs, and what is wrong with each of them.
 
-A member without a leader polls its peers anyway (founding.py), so this module makes no calls. It repeats its line
-when the situation changes, and otherwise once a minute.
+A member without a leader polls its peers anyway (bootstrap/drivers/founding.py), so this module makes no calls. It
+repeats its line when the situation changes, and otherwise once a minute.
 """
 
 from __future__ import annotations

@@ -1,23 +1,19 @@
-"""The interface of the node that the server and the APIs use, and a way to wait for its responses."""
+"""The interface of the node that the server and the APIs use."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Protocol
 
 from raftkv.common.protocol.operations import Operation
-from raftkv.common.rpc.call import AnyCall
-from raftkv.common.system import timed_waits
 from raftkv.core.raft.tracker.confirmation import Confirmation
-from raftkv.core.replica.inputs import Input, Outcome
+from raftkv.core.replica.inputs import Input
 from raftkv.core.replica.replica import ReplicaStatus
 from raftkv.core.state.machine import StateMachine
 from raftkv.core.state.store import Found
 from raftkv.server.peers.membership import Membership
-from raftkv.server.peers.transport.conversion import WireRequest
 from raftkv.wire import raft_pb2 as wire
 
-Response = TypeVar("Response")
 RunInBackground = Callable[[Callable[[], None]], object]
 """Runs a function in another thread."""
 
@@ -134,62 +130,3 @@ class Host(Protocol):
 
     @property
     def founding(self) -> HostFounding: ...
-
-    def note_admitted(self, request: WireRequest | wire.InstallSnapshotRequest) -> None:
-        """Report a peer's request that is about to be submitted. It may be this member's first sign of its cluster."""
-
-    def note_reachable(self, peer: int) -> None:
-        """Report that a peer is running, so that a peer that has just started need not wait for the end of a back-off,
-        or for the next heartbeat."""
-
-    def note_ping(self, request: wire.RequestVoteRequest, is_admitted: bool) -> None:
-        """Report a peer's ping. Even a refused ping tells a member without data that a cluster exists."""
-
-    def note_misdirected(self, claimed_id: int, where: str, why: str) -> None:
-        """Log the refusal of a peer's request. `claimed_id` is the sender's id according to the request, `where` its
-        address."""
-
-
-class Slot(Generic[Response]):
-    """Passes one response to one waiting thread."""
-
-    __slots__ = ("_responded", "_response")
-
-    def __init__(self) -> None:
-        self._responded = timed_waits.wakeup()
-        self._response: Response | None = None
-
-    def respond(self, response: Response) -> None:
-        """Set the response. Called once, from any thread. Never blocks."""
-        self._response = response
-        self._responded.set()
-
-    def wait(self, timeout: float) -> Response | None:
-        """Wait for the response. Returns None if there is none within `timeout` seconds."""
-        return self._response if self._responded.wait(timeout) else None
-
-
-class BlockingCaller(Slot[Outcome]):
-    """A `ReplicaCaller` whose thread waits for the outcome."""
-
-    __slots__ = ()
-
-    def is_waiting(self) -> bool:
-        return True
-
-
-def remaining_time(call: AnyCall) -> float | None:
-    """Seconds until the call's deadline; None if it has none. A very late deadline counts as none, because some clients
-    send one to mean that."""
-    remaining = call.time_remaining()
-    return None if remaining is None or remaining > _FOREVER else remaining
-
-
-def time_to_wait(call: AnyCall, longest: float) -> float:
-    """Seconds that a thread may wait for the response to a call."""
-    remaining = remaining_time(call)
-    return longest if remaining is None else min(remaining, longest)
-
-
-_FOREVER: Final = 10 * 365 * 86400.0
-"""Seconds. A later deadline counts as none."""

@@ -34,7 +34,7 @@ from raftkv.server.services.coordination.locks import Locks
 from raftkv.server.services.coordination.queues import Queues
 from raftkv.server.services.coordination.waits import Waits
 from raftkv.server.services.failures import DISK_HANGS, SERVER_STOPPED
-from raftkv.server.services.host import BlockingCaller, Host, RunInBackground
+from raftkv.server.services.host import Host, RunInBackground
 from raftkv.server.services.kv.many_keys import ManyKeys
 from raftkv.server.services.kv.retention import Retention
 from raftkv.server.services.kv.service import KV
@@ -58,6 +58,7 @@ from raftkv.server.services.users.service import UserService
 from raftkv.server.services.watches.hub import EventHub
 from raftkv.server.services.watches.limit import WatchLimit
 from raftkv.server.services.watches.responses import Encoder
+from raftkv.server.waiting import BlockingCaller
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 T = TypeVar("T")

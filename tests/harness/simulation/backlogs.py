@@ -13,7 +13,7 @@ from dataclasses import replace
 from raftkv.core.raft.configuration import Remove
 from raftkv.core.raft.types import Config, EntryKind, Proposal
 from raftkv.core.replica.inputs import SeemsStopped, TransferRequest, Write
-from raftkv.server.services.host import BlockingCaller
+from raftkv.server.waiting import BlockingCaller
 from tests.harness.simulation.member import Member
 from tests.harness.simulation.plan import Plan, draw
 from tests.harness.simulation.sickness import write_through_leader

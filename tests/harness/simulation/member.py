@@ -66,7 +66,7 @@ from raftkv.core.replica.snapshots import SnapshotPolicy
 from raftkv.core.state.hooks import Hooks
 from raftkv.core.state.term_settings import encode_settings, encode_version
 from raftkv.core.storage.interface import Identity, MustRestart, StorageError
-from raftkv.server.services.host import BlockingCaller
+from raftkv.server.waiting import BlockingCaller
 from tests.harness.simulation.calls import WITHOUT_LOCK, Call, Get, Response, describe
 from tests.harness.simulation.checks import Checks
 from tests.harness.simulation.clones import CallBack, Claim

@@ -9,7 +9,7 @@ from math import inf
 
 from raftkv.core.raft.types import EntryKind, Proposal
 from raftkv.core.replica.inputs import Write
-from raftkv.server.services.host import BlockingCaller
+from raftkv.server.waiting import BlockingCaller
 from tests.harness.simulation.fault_context import FaultContext
 from tests.harness.simulation.member import Member
 from tests.harness.simulation.plan import Plan

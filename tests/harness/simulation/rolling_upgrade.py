@@ -15,7 +15,7 @@ from raftkv.core.raft.messages import AppendEntriesReply
 from raftkv.core.raft.types import EntryKind, Proposal
 from raftkv.core.replica.inputs import Write
 from raftkv.core.state.term_settings import encode_version
-from raftkv.server.services.host import BlockingCaller
+from raftkv.server.waiting import BlockingCaller
 from tests.harness.simulation.fault_context import FaultContext
 from tests.harness.simulation.member import Member
 from tests.harness.simulation.network import Packet

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from raftkv.core.raft.types import EntryKind, Proposal
 from raftkv.core.replica.inputs import Housekeeping, Write
 from raftkv.core.state.term_settings import encode_settings
-from raftkv.server.services.host import BlockingCaller
+from raftkv.server.waiting import BlockingCaller
 
 if TYPE_CHECKING:
     from tests.harness.simulation.member import Member

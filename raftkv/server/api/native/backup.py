@@ -26,8 +26,8 @@ from raftkv.common.system import timed_waits
 from raftkv.core.replica.inputs import NotLeader, Served, SnapshotRequest
 from raftkv.core.replica.saving import Save, short_reason
 from raftkv.core.storage.interface import SnapshotReader, StorageError
-from raftkv.server.services.host import BlockingCaller
 from raftkv.server.services.requests.proposer import Proposer
+from raftkv.server.waiting import BlockingCaller
 from raftkv.wire import raft_pb2 as wire
 
 MAX_BACKUPS: Final = 2

@@ -31,11 +31,11 @@ from raftkv.server.services.admission.budgets import Reservation, size_of_list
 from raftkv.server.services.admission.limits import invalid
 from raftkv.server.services.auth.authorize import MAX_ATTEMPTS
 from raftkv.server.services.auth.callers import Caller
-from raftkv.server.services.host import remaining_time
 from raftkv.server.services.observation.subjects import KINDS, UNKNOWN
 from raftkv.server.services.requests.checks import Refusals
 from raftkv.server.services.requests.leader_only import Failure
 from raftkv.server.services.requests.write_order import SingleWrite
+from raftkv.server.waiting import remaining_time
 from raftkv.wire import raft_pb2 as wire
 
 PATH: Final = "/RaftNode/ServeClient"

@@ -24,10 +24,11 @@ from raftkv.server.peers.membership import MisdirectedRequest
 from raftkv.server.peers.transport.status_poll import status_for_peers
 from raftkv.server.services.admission.limits import invalid
 from raftkv.server.services.admission.states import State
-from raftkv.server.services.host import Host, time_to_wait
+from raftkv.server.services.host import Host
 from raftkv.server.services.membership.changes import MemberChange, SetSchemes
 from raftkv.server.services.membership.transfers import transfer_when_ready
 from raftkv.server.services.server import Server
+from raftkv.server.waiting import time_to_wait
 from raftkv.version import __version__
 from raftkv.wire import raft_pb2 as wire
 

@@ -18,7 +18,6 @@ from raftkv.core.state.machine import StateMachine
 from raftkv.core.storage.interface import LogStorage
 from raftkv.server.api.http.exposition import Metric, histogram, labels, metric, values
 from raftkv.server.api.listener import Listener
-from raftkv.server.api.peer_calls import PeerCalls
 from raftkv.server.config import NodeConfig
 from raftkv.server.config.budget import Budget
 from raftkv.server.config.fitted_limits import FittedLimits
@@ -26,6 +25,7 @@ from raftkv.server.config.shared import describe_shared
 from raftkv.server.node.checks_thread import ChecksThread
 from raftkv.server.peers.bootstrap.cluster_identity import ClusterIdentity
 from raftkv.server.peers.snapshot.sender import SnapshotSenders
+from raftkv.server.peers.transport.receiver import PeerCalls
 from raftkv.server.peers.transport.sender import PeerSender
 from raftkv.server.services.failures import go_name
 from raftkv.wire import raft_pb2 as wire

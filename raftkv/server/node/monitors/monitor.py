@@ -13,20 +13,20 @@ from raftkv.core.storage.interface import LogStorage
 from raftkv.server.api.http.disk_reading import DiskReading
 from raftkv.server.api.http.exposition import Metric, labels
 from raftkv.server.api.listener import Listener
-from raftkv.server.api.peer_calls import PeerCalls
 from raftkv.server.config import NodeConfig
 from raftkv.server.config.fitted_limits import FittedLimits
 from raftkv.server.node.apis import Apis
 from raftkv.server.node.checks_thread import ChecksThread
-from raftkv.server.node.founding import Founding
 from raftkv.server.node.monitors import measurements
 from raftkv.server.node.monitors.deployment import describe_deployment
 from raftkv.server.node.monitors.disk_monitor import DiskMonitor
 from raftkv.server.node.monitors.recent import LATEST_S, RECENT_S, Histograms, RecentCounts
 from raftkv.server.node.ports import correct_port
 from raftkv.server.node.sizing.sizer import Sizer
+from raftkv.server.peers.bootstrap.drivers.founding import Founding
 from raftkv.server.peers.registry import PeerRegistry
 from raftkv.server.peers.snapshot.sender import SnapshotSenders
+from raftkv.server.peers.transport.receiver import PeerCalls
 from raftkv.server.services.auth.strangers import Strangers
 from raftkv.server.services.server import Server
 from raftkv.server.web.member_view import encode_view

@@ -13,7 +13,6 @@ from raftkv.common.system import clock, timed_waits
 from raftkv.core.replica.inputs import Housekeeping, LocalQuery
 from raftkv.core.replica.replica import Replica
 from raftkv.core.storage.interface import FileSystem, LogStorage
-from raftkv.server.api.peer_calls import PeerCalls
 from raftkv.server.config import NodeConfig
 from raftkv.server.node.host import MemberHost
 from raftkv.server.node.settings import SettingsProposer
@@ -22,8 +21,9 @@ from raftkv.server.node.sizing.limit_fitter import LimitFitter
 from raftkv.server.node.sizing.memory_release import MemoryRelease
 from raftkv.server.peers.snapshot.receiver import SnapshotReceiver
 from raftkv.server.peers.transport.conversion import encode_budget
-from raftkv.server.services.host import BlockingCaller
+from raftkv.server.peers.transport.receiver import PeerCalls
 from raftkv.server.services.ticker import Ticker
+from raftkv.server.waiting import BlockingCaller
 
 _FIRST_MEASUREMENT_S: Final = 1.0
 """How long a starting node waits for the first measurement of its free disk space, which its first save should know."""

@@ -36,6 +36,7 @@ from raftkv.server.peers.snapshot.protocol import (
     TransferAborted,
     arrived_to_wire,
     install_reply_to_wire,
+    offer_from_wire,
 )
 from raftkv.server.peers.transport.conversion import MalformedMessage
 from raftkv.wire import raft_pb2 as wire
@@ -91,6 +92,9 @@ class SnapshotReceiver:
         """Discard a partial snapshot, and stop decoding complete ones."""
         self._closed = True
         self._incoming.close()
+
+    def decode_offer(self, first: wire.InstallSnapshotRequest, me: int, number: int) -> Offer:
+        return offer_from_wire(first, me, number)
 
     def receive(
         self, offer: Offer, chunks: Iterator[wire.InstallSnapshotRequest], wait: Callable[[float], Reply | None]

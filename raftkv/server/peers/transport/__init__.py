@@ -1,1 +1,1 @@
-"""Carries the messages of Raft between members."""
+"""Carries the messages of Raft between members: sender.py is one end, and receiver.py the other."""

@@ -26,9 +26,10 @@ from raftkv.core.replica.inputs import Applied, ConfigurationChange, NotLeader, 
 from raftkv.core.state.profiles import Schemes, encode_schemes
 from raftkv.server.services import failures
 from raftkv.server.services.admission.member_rules import DEFAULT_RULES, MemberRules, strict_refusal
-from raftkv.server.services.host import BlockingCaller, Host, Slot
+from raftkv.server.services.host import Host
 from raftkv.server.services.member_calls import call_member
 from raftkv.server.services.requests.proposer import Proposer
+from raftkv.server.waiting import BlockingCaller, Slot
 from raftkv.wire import raft_pb2 as wire
 
 _PAUSE_S: Final = 0.05

@@ -25,8 +25,9 @@ from raftkv.common.rpc.errors import RpcError
 from raftkv.core.raft.types import EntryKind, Proposal
 from raftkv.core.replica.inputs import Write
 from raftkv.core.state.profiles import DEFAULT_PROFILE, Profile, encode_profile
-from raftkv.server.services.host import BlockingCaller, Host
+from raftkv.server.services.host import Host
 from raftkv.server.services.member_calls import call_member
+from raftkv.server.waiting import BlockingCaller
 from raftkv.wire import raft_pb2 as wire
 
 _INTERVAL_S: Final = 0.5

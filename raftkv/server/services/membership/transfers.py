@@ -10,7 +10,8 @@ from collections.abc import Callable
 from typing import Final
 
 from raftkv.core.replica.inputs import NotLeader, NotTransferred, TransferOutcome, Transferred, TransferRequest
-from raftkv.server.services.host import Host, Slot
+from raftkv.server.services.host import Host
+from raftkv.server.waiting import Slot
 
 _PAUSE_S: Final = 0.05
 _SHARE_FOR_WAITING: Final = 0.9

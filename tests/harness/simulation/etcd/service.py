@@ -34,12 +34,12 @@ from raftkv.server.config import NodeConfig
 from raftkv.server.node.settings import service_limits
 from raftkv.server.peers.membership import Membership
 from raftkv.server.services.auth.tokens import Tokens
-from raftkv.server.services.host import BlockingCaller
 from raftkv.server.services.leases import lessor
 from raftkv.server.services.requests import leader_link, proposer
 from raftkv.server.services.server import Server
 from raftkv.server.services.ticker import TICK_S
 from raftkv.server.services.watches import hub
+from raftkv.server.waiting import BlockingCaller
 from tests.harness.simulation.etcd.connections import Action, ClientCall, Connections, ServerCall
 from tests.harness.simulation.world import PlannedFailure, Violation, World, replaced
 from tests.support.fake_host import offline_listener
@@ -274,8 +274,6 @@ class Service:
 
     def lacks_space_for(self, operation: Any) -> bool:
         return False
-
-    def note_misdirected(self, claimed_id: int, where: str, why: str) -> None: ...
 
     @property
     def member_id(self) -> int:

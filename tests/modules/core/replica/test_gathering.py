@@ -4,7 +4,7 @@ import pytest
 
 from raftkv.core.raft.types import EntryKind, Proposal
 from raftkv.core.replica.inputs import FollowerWaits, Query, Unreachable, Write
-from raftkv.server.services.host import BlockingCaller
+from raftkv.server.waiting import BlockingCaller
 from tests.support.lone_replica import leading
 
 SYNC = 0.01

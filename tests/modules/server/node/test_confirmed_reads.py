@@ -12,7 +12,7 @@ from raftkv.core.raft.configuration import Remove
 from raftkv.core.replica.inputs import Applied, ConfigurationChange, NotLeader, Served
 from raftkv.server.peers import confirmer
 from raftkv.server.peers.transport.confirm_stream import METHOD
-from raftkv.server.services.host import BlockingCaller
+from raftkv.server.waiting import BlockingCaller
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.compiled import plain_only

@@ -20,9 +20,9 @@ from raftkv.core.raft.messages import AppendEntries
 from raftkv.core.replica.inputs import Input
 from raftkv.core.storage import Storage
 from raftkv.core.storage.data_directory import read_identity
-from raftkv.server.node.founding import StartMode
 from raftkv.server.node.node import NodeRuntime
 from raftkv.server.node.startup import bind_ports
+from raftkv.server.peers.bootstrap.drivers.founding import StartMode
 from raftkv.tools.datadir.main import main as admin
 from raftkv.tools.page_checks import page_checks
 from raftkv.wire import raft_pb2 as wire

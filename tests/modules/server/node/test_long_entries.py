@@ -8,7 +8,7 @@ from functools import partial
 from raftkv import Client, Delete, Put
 from raftkv.core.raft.messages import AppendEntries
 from raftkv.core.replica.inputs import LocalQuery, TransferRequest
-from raftkv.server.services.host import BlockingCaller
+from raftkv.server.waiting import BlockingCaller
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.compiled import plain_only
 from tests.support.etcd_calls import Calls

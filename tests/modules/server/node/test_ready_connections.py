@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from raftkv.core.raft.configuration import Remove
 from raftkv.core.replica.inputs import Applied, ConfigurationChange
-from raftkv.server.services.host import BlockingCaller
+from raftkv.server.waiting import BlockingCaller
 from tests.support.long_tests import slow_test
 from tests.support.nodes import STEADY
 from tests.support.processes import wait_until

@@ -12,7 +12,7 @@ from raftkv.core.replica import gathering
 from raftkv.core.replica.inputs import Applied, NotLeader, Query, Write
 from raftkv.server.node import node as node_module
 from raftkv.server.node.settings import core_config
-from raftkv.server.services.host import BlockingCaller
+from raftkv.server.waiting import BlockingCaller
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.compiled import plain_only
 from tests.support.nodes import STEADY

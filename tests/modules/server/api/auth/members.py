@@ -20,7 +20,7 @@ from raftkv.core.replica.inputs import Applied, Write
 from raftkv.core.state.entries import proposal_of
 from raftkv.server.config.node_config import NodeConfig
 from raftkv.server.node.node import NodeRuntime
-from raftkv.server.services.host import BlockingCaller
+from raftkv.server.waiting import BlockingCaller
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.etcd.auth_pb2 import Permission
 from tests.support.nodes import Members

@@ -6,8 +6,8 @@ import bcrypt
 import pytest
 
 from raftkv.server.services.failures import INTERNAL, PASSWORD_TOO_LONG, TOO_MANY_REQUESTS
-from raftkv.server.services.host import Slot
 from raftkv.server.services.users.passwords import MAX_BYTES, Passwords
+from raftkv.server.waiting import Slot
 
 
 @pytest.fixture

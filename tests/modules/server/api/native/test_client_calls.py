@@ -14,7 +14,7 @@ from raftkv.core.raft.types import Entry, EntryKind
 from raftkv.core.replica.inputs import Input, NotLeader, Query, Unknown, Write
 from raftkv.core.state.record import KEY_OVERHEAD_BYTES
 from raftkv.core.state.term_settings import TermSettings, encode_settings
-from raftkv.server.services.host import remaining_time
+from raftkv.server.waiting import remaining_time
 from raftkv.wire import raft_pb2 as wire
 from tests.support.fake_host import LIMITS, FakeNode, fake_node, plain_call
 from tests.support.long_tests import quick_test

@@ -1,6 +1,6 @@
 """How a running node founds or finds its cluster, and notices that it no longer belongs to it.
 
-`ClusterIdentity` (raftkv/server/peers) decides, and has no clock or network. This module asks the peers on its behalf.
+`ClusterIdentity` decides, and has no clock or network. This module asks the peers on its behalf.
 """
 
 from __future__ import annotations
@@ -14,14 +14,12 @@ from raftkv.core.replica.inputs import Input, Wake
 from raftkv.core.replica.replica import Replica, ReplicaStatus
 from raftkv.core.storage.interface import LogStorage
 from raftkv.server.config import NodeConfig
-from raftkv.server.node import start_and_stop
 from raftkv.server.peers.bootstrap.cluster_identity import ClusterIdentity
 from raftkv.server.peers.bootstrap.types import Action, State
 from raftkv.server.peers.registry import PeerRegistry
 from raftkv.server.peers.transport import status_poll
 from raftkv.server.peers.transport.control_stream import PING_INTERVAL_S
 from raftkv.server.peers.wait_log import WaitLog, describe_wait
-from raftkv.server.services.server import Server
 from raftkv.wire import raft_pb2 as wire
 
 _LISTEN_MARGIN: Final = 0.5
@@ -71,13 +69,12 @@ class Founding:
         status: Callable[[], ReplicaStatus],
         delegate: Callable[[Input], None],
     ) -> None:
-        self._config = config
         self._replica = replica
         self._peers = peers
         self._status = status
         self._delegate = delegate
         self.mode = mode
-        self._was_empty = not storage.last_index()
+        self.was_empty = not storage.last_index()
         self.saw_founding = False
         """Whether the cluster was founded while this process ran."""
         self._has_applied_id = False
@@ -97,14 +94,6 @@ class Founding:
 
     def start(self) -> None:
         self._ask(self.identity.awaited_peers())
-
-    def await_vote(self, server: Server) -> None:
-        """Block for a short time, if the member can't vote yet but probably will soon."""
-        raft = self._replica.raft
-        if self._was_empty:
-            start_and_stop.await_vote(raft, self._config, server, self.identity)
-        elif raft.configuration.voters == {raft.id}:
-            start_and_stop.await_check(raft, self._config, server)
 
     @property
     def has_work(self) -> bool:
@@ -157,7 +146,7 @@ class Founding:
             # A member that joins an existing cluster learns the cluster's id before it gets any entry. But so does a
             # founder that is merely slow. So a member also counts as having seen the founding if the log's first entry
             # names it.
-            self.saw_founding = self._was_empty and (not self._peers.membership.cluster_id or self._is_in_first_entry())
+            self.saw_founding = self.was_empty and (not self._peers.membership.cluster_id or self._is_in_first_entry())
         if cluster_id and not self._peers.membership.cluster_id:
             self._peers.learn_cluster(cluster_id)
         if ancestors := machine.ancestors:

@@ -12,24 +12,24 @@ from collections import defaultdict
 from collections.abc import Callable, Generator, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, Literal, Protocol, TypeVar, cast
+from typing import Any, Final, Literal, Protocol, TypeVar
 
 from google.protobuf.message import Message
 
 from raftkv.common.protocol.addresses import AddressError, check_address
 from raftkv.common.rpc import StatusCode
 from raftkv.common.rpc.call import AnyCall, fail_call
-from raftkv.common.rpc.errors import RpcError
+from raftkv.common.rpc.counting.calls import Calls
+from raftkv.common.rpc.errors import RpcError, no_effect
 from raftkv.common.rpc.loop import Loop
-from raftkv.common.rpc.methods import BlockingStream
+from raftkv.common.rpc.methods import BlockingStream, Methods, Run
 from raftkv.common.rpc.transports import BUILTIN
 from raftkv.core.raft.messages import AppendEntries, InstallSnapshotReply, Reply
+from raftkv.core.raft.tracker.confirmation import Confirmation
 from raftkv.core.replica.comparison import HashRequest
-from raftkv.core.replica.inputs import ReplicaCaller, SeemsStopped, Served
-from raftkv.server.api.listener import Listener
-from raftkv.server.peers.membership import MisdirectedRequest, sender_of
-from raftkv.server.peers.snapshot.protocol import offer_from_wire
-from raftkv.server.peers.snapshot.receiver import SnapshotReceiver
+from raftkv.core.replica.inputs import Input, ReplicaCaller, SeemsStopped, Served
+from raftkv.core.replica.replica import ReplicaStatus
+from raftkv.server.peers.membership import NOT_A_MEMBER, Membership, MisdirectedRequest, sender_of
 from raftkv.server.peers.transport import confirm_stream, control_stream
 from raftkv.server.peers.transport.append_format import KnownLeader, decode_request
 from raftkv.server.peers.transport.conversion import (
@@ -47,14 +47,12 @@ from raftkv.server.peers.transport.copy_check import Claim, CopyCheck
 from raftkv.server.peers.transport.hash_exchange import hash_request_from_wire
 from raftkv.server.peers.transport.old_peers import OldPeers
 from raftkv.server.peers.transport.probe import identify, seems_stopped
-from raftkv.server.services.admission.limits import ONLY_MEMBERS, invalid
-from raftkv.server.services.host import BlockingCaller, Slot, time_to_wait
-from raftkv.server.services.membership.profiles import MemberProfiles
-from raftkv.server.services.server import Server
+from raftkv.server.waiting import BlockingCaller, Slot, time_to_wait
 from raftkv.wire import raft_pb2 as wire
 
 Decoded = TypeVar("Decoded")
 Settle = Callable[[AnyCall, type[Message], BaseException], None]
+Introduce = Callable[[wire.Introduction], wire.Introduction]
 Purpose = Literal["entries", "heartbeats", "snapshots"]
 
 _LONGEST_WAIT_S: Final = 30.0
@@ -73,23 +71,79 @@ class PeerCall(AnyCall, Protocol):
     def cancel(self) -> None: ...
 
 
+class PeerHost(Protocol):
+    """The part of the node that this module uses. `services.host.Host` describes the methods without a docstring."""
+
+    @property
+    def membership(self) -> Membership: ...
+    def status(self) -> ReplicaStatus: ...
+    def confirmation(self) -> Confirmation: ...
+    def submit(self, item: Input) -> None: ...
+    def delegate(self, item: Input) -> None: ...
+    def enqueue(self, item: Input) -> None: ...
+
+    def note_admitted(self, request: WireRequest | wire.InstallSnapshotRequest) -> None:
+        """Report a peer's request that is about to be submitted. It may be this member's first sign of its cluster."""
+
+    def note_reachable(self, peer: int) -> None:
+        """Report that a peer is running, so that a peer that has just started need not wait for the end of a back-off,
+        or for the next heartbeat."""
+
+    def note_ping(self, request: wire.RequestVoteRequest, is_admitted: bool) -> None:
+        """Report a peer's ping. Even a refused ping tells a member without data that a cluster exists."""
+
+    def note_misdirected(self, claimed_id: int, where: str, why: str) -> None:
+        """Log the refusal of a peer's request. `claimed_id` is the sender's id according to the request, `where` its
+        address."""
+
+
+class CommitUser(Protocol):
+    @property
+    def wants_commits(self) -> bool:
+        """Whether the leader should send this member every entry and commit index at once."""
+
+
+class SnapshotTaker(Protocol):
+    """snapshot/receiver.py, which lies above this folder."""
+
+    def decode_offer(self, first: wire.InstallSnapshotRequest, me: int, number: int) -> Any: ...
+
+    def receive(
+        self, offer: Any, chunks: Iterator[wire.InstallSnapshotRequest], wait: Callable[[float], Reply | None], /
+    ) -> Iterator[wire.InstallSnapshotReply]: ...
+
+
+class PeerListener(Protocol):
+    """The part of api/listener.py with which the methods are registered."""
+
+    methods: Methods
+    entries_loop: Loop
+
+    def pool(self, name: str) -> Run: ...
+    def count_transfers(self) -> Calls: ...
+
+
 class PeerCalls:
     """Checks the requests of other members, and passes them to the algorithm. The methods that take a call may raise
     RpcError."""
 
     def __init__(
         self,
-        server: Server,
+        host: PeerHost,
+        server: CommitUser,
         timeout: float,
-        receiver: SnapshotReceiver,
+        receiver: SnapshotTaker,
         request_hash: Callable[[int, HashRequest, ReplicaCaller], None],
         needs_proof: Callable[[], bool],
+        admit_member: Callable[[Any, int], None],
     ) -> None:
         """`timeout`: seconds that another member may be silent. `receiver` gets the snapshots of leaders.
         `request_hash` takes a peer's request for the hash of this member's state, and gives the caller a HashReply.
-        `needs_proof` says whether only connections with a member's certificate get a response."""
+        `needs_proof` says whether only connections with a member's certificate get a response. `admit_member`
+        gets a call and its sender's id, and raises RpcError if no member may call from that host."""
         self._server = server
-        self._host = server.host
+        self._host = host
+        self._admit_member = admit_member
         self._receiver = receiver
         self._request_hash = request_hash
         self.needs_proof = needs_proof
@@ -204,9 +258,9 @@ class PeerCalls:
         self._require_member(call)
         return wire.IdentifyReply(process=self._host.membership.process)
 
-    def introduce(self, profiles: MemberProfiles, request: wire.Introduction, call: PeerCall) -> wire.Introduction:
+    def introduce(self, respond: Introduce, request: wire.Introduction, call: PeerCall) -> wire.Introduction:
         self._require_member(call)
-        return profiles.respond(request)
+        return respond(request)
 
     def admit_append(
         self, data: bytes, call: PeerCall, leader: KnownLeader | None
@@ -220,7 +274,7 @@ class PeerCalls:
                 try:
                     return check_append_entries(request), leader
                 except MalformedMessage as error:
-                    raise invalid(str(error)) from None
+                    raise _invalid(str(error)) from None
         message = wire.AppendEntriesRequest.FromString(data)
         identity = encoded_identity(message.identity)
         _, admitted = self._admit(message, call, append_entries_from_wire)
@@ -259,7 +313,7 @@ class PeerCalls:
         self, first: wire.InstallSnapshotRequest, chunks: Iterator[wire.InstallSnapshotRequest], call: PeerCall
     ) -> Iterator[wire.InstallSnapshotReply]:
         """Receive a leader's snapshot, in the calling thread."""
-        number, offer = self._admit(first, call, offer_from_wire)
+        number, offer = self._admit(first, call, self._receiver.decode_offer)
         slot = Slot[Reply | None]()
         self._waiting[number] = slot.respond
         try:
@@ -279,7 +333,7 @@ class PeerCalls:
             self._host.note_admitted(request)
             return number, decoded
         except MalformedMessage as error:
-            raise invalid(str(error)) from None
+            raise _invalid(str(error)) from None
         except MisdirectedRequest as misdirected:
             raise self._misdirected(request, call, str(misdirected)) from None
 
@@ -289,8 +343,8 @@ class PeerCalls:
 
     def _require_member(self, call: PeerCall, sender: int = 0) -> None:
         if not call.is_member and self.needs_proof():
-            raise ONLY_MEMBERS.new()
-        self._server.callers.admit_member(cast(Any, call), sender)
+            raise no_effect(StatusCode.PERMISSION_DENIED, NOT_A_MEMBER)
+        self._admit_member(call, sender)
 
     def _known_sender(self, identity: wire.Identity) -> int:
         """Return the sender's id if it is a member that knows this cluster, else 0. DOCTOR advises to trust its
@@ -307,6 +361,10 @@ class PeerCalls:
         identify(membership.tls, membership.transport, address, timeout, done)
 
 
+def _invalid(details: str) -> RpcError:
+    return RpcError(StatusCode.INVALID_ARGUMENT, details)
+
+
 def _abandoned() -> RpcError:
     return RpcError(StatusCode.UNAVAILABLE, "this member has just learned which cluster it belongs to")
 
@@ -315,14 +373,14 @@ def _claim_of(request: wire.RequestVoteRequest) -> Claim:
     try:
         check_address(request.address)
     except AddressError as error:
-        raise invalid(str(error)) from None
+        raise _invalid(str(error)) from None
     return Claim(request.candidate_id, request.address, request.process)
 
 
 class PeerApi:
     """Registers the methods, and keeps only the latest stream of a peer for each purpose."""
 
-    def __init__(self, peers: PeerCalls, listener: Listener, profiles: MemberProfiles) -> None:
+    def __init__(self, peers: PeerCalls, listener: PeerListener, introduce: Introduce) -> None:
         self._peers = peers
         self._run = run = listener.pool("peer")
         self.settle = listener.methods.settle
@@ -337,7 +395,7 @@ class PeerApi:
         methods.unary("/RaftNode/TimeoutNow", wire.TimeoutNowRequest, peers.respond, run)
         methods.unary("/RaftNode/CompareState", wire.CompareStateRequest, peers.compare_state, run)
         methods.unary("/RaftNode/Identify", wire.IdentifyRequest, peers.identify, run)
-        methods.unary("/RaftNode/Introduce", wire.Introduction, partial(peers.introduce, profiles), run)
+        methods.unary("/RaftNode/Introduce", wire.Introduction, partial(peers.introduce, introduce), run)
         methods.bidirectional("/RaftNode/AppendEntriesStream", partial(AppendStream, self, peers, loop))
         methods.bidirectional(control_stream.METHOD, partial(ControlReceiver, self, peers))
         methods.bidirectional(confirm_stream.METHOD, partial(peers.confirm_reads, self.settle))

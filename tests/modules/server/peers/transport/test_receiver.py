@@ -28,6 +28,13 @@ pytestmark = quick_test
 INVALID = grpc.StatusCode.INVALID_ARGUMENT
 
 
+@pytest.fixture
+def node():
+    with fake_node() as node:
+        yield node
+        assert not node.bugs
+
+
 SENDER = Membership(2, {1: "one:1", 2: "two:2", 3: "three:3"}, b"c" * 16)
 
 
