@@ -15,6 +15,7 @@ from raftkv.core.state.machine import StateMachine
 from tests.harness.linearizability.checker import check
 from tests.harness.simulation.clients import Client
 from tests.harness.simulation.plan import (
+    CONFIRMATIONS_FROM,
     DELETIONS_FROM,
     EXTRA_ROUNDS_BELOW,
     FIREWALLS_FROM,
@@ -220,6 +221,7 @@ def test_plans_cover_all_options() -> None:
         draw(seed)
         for seed in (*range(300), WRONG_MTU_FROM, FIREWALLS_FROM, *range(DELETIONS_FROM, DELETIONS_FROM + 30))
     ]
+    plans += map(draw, range(CONFIRMATIONS_FROM, CONFIRMATIONS_FROM + 10))
     assert {plan.founders for plan in plans} == {1, 2, 3, 5, 7}
     assert {len(plan.members) - plan.founders for plan in plans} == {0, 1, 2, 3}
     assert {plan.drift_violated for plan in plans} == {True, False}

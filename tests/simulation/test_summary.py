@@ -9,7 +9,7 @@ import pytest
 
 from tests.harness.simulation import cli
 from tests.harness.simulation.disk import Boundary
-from tests.harness.simulation.plan import DELETIONS_FROM, Fault
+from tests.harness.simulation.plan import CONFIRMATIONS_FROM, Fault
 from tests.harness.simulation.simulation import Report
 from tests.harness.simulation.summary import ENOUGH_SEEDS, EXPECTED, Summary, summarize
 from tests.support.long_tests import slow_variants
@@ -18,7 +18,7 @@ EVERYTHING = Counter({(table, row): 1 for table, rows in EXPECTED.items() for ro
 WELL = Report(seed=1, violation="", events=10, seconds=1.0, counts=EVERYTHING, cpu_seconds=0.1)
 
 
-def summary_without(table: str, row: str, runs: int, first: int = DELETIONS_FROM) -> Summary:
+def summary_without(table: str, row: str, runs: int, first: int = CONFIRMATIONS_FROM) -> Summary:
     """Of so many runs in which only this never happened."""
     counts = Counter({what: times for what, times in EVERYTHING.items() if what != (table, row)})
     return summarize(replace(WELL, seed=seed, counts=counts) for seed in range(first, first + runs))

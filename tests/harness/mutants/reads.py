@@ -11,6 +11,10 @@ _ELECTIONS = "core/raft/elections.py"
 _READS = "core/raft/reads.py"
 _REPLICATION = "core/raft/replication.py"
 _MEMBER = "core/raft/member.py"
+_CONFIRMATION = "core/raft/tracker/confirmation.py"
+_INQUIRER = "core/replica/inquirer.py"
+_CONFIRMING = ("tests/modules/core/raft/test_confirmations.py",)
+_INQUIRING = ("tests/modules/core/replica/test_inquirer.py",)
 _RULES = (
     "tests/modules/core/raft/test_leader_lease.py",
     "tests/modules/core/raft/test_lease_promises.py",
@@ -340,5 +344,84 @@ READS = [
             ),
         ),
         ("tests/modules/core/raft/test_reads.py",),
+    ),
+    Mutant(
+        "a confirmation needs no quorum",
+        (Patch(_INQUIRER, "_Question.missing", "self.quorum.needed - len(self.confirmed_by)", "0"),),
+        _INQUIRING,
+        (2_100_002, 2_100_019),
+    ),
+    Mutant(
+        "a confirmation needs one voter too few",
+        (Patch(_READS, "publish_read_quorum", "needed = quorum_size(voters)", "needed = quorum_size(voters) - 1"),),
+        _CONFIRMING,
+        (2_100_019, 2_100_034),
+    ),
+    Mutant(
+        "a confirmation counts the response to an earlier question",
+        (Patch(_INQUIRER, "Inquirer.receive", "number == question.number", "number <= question.number"),),
+        _INQUIRING,
+        (2_100_019, 2_100_034),
+    ),
+    Mutant(
+        "a confirmation lets a leader serve before its first commit",
+        (Patch(_READS, "publish_read_quorum", "if not member.is_serving:", "if False:"),),
+        _CONFIRMING,
+        (2_100_010, 2_100_109),
+    ),
+    Mutant(
+        "a confirmation reports an outdated term",
+        (Patch(_READS, "confirmation_of", "term = member.hard_state.term", "term = member.accepted_term"),),
+        _CONFIRMING,
+        (2_100_019,),
+    ),
+    Mutant(
+        "a confirmation reports a term that this process has not accepted",
+        (Patch(_READS, "confirmation_of", "term if term == member.accepted_term else 0", "term"),),
+        _CONFIRMING,
+    ),
+    Mutant(
+        "a confirmation counts from any incarnation",
+        (
+            Patch(
+                _CONFIRMATION,
+                "ReadQuorum.counts",
+                "confirmation.incarnation == self.voters.get(peer)",
+                "peer in self.voters",
+            ),
+        ),
+        _CONFIRMING,
+    ),
+    Mutant(
+        "a confirmation counts a leader that has removed itself",
+        (Patch(_READS, "publish_read_quorum", "1 if member.id in voters else 0", "1"),),
+        _CONFIRMING,
+    ),
+    Mutant(
+        "a confirmation counts a learner",
+        (Patch(_READS, "publish_read_quorum", "peer in voters and ", ""),),
+        _CONFIRMING,
+    ),
+    Mutant(
+        "a confirmation counts after the leader has stepped down",
+        (Patch(_MEMBER, "Member.become_follower", "self.read_quorum = None", "pass"),),
+        _CONFIRMING,
+    ),
+    Mutant(
+        "a confirmation counts in a later term",
+        (Patch(_READS, "accept_read", "confirmed_in == member.current_term", "confirmed_in"),),
+        _CONFIRMING,
+    ),
+    Mutant(
+        "a confirmation counts after the voters have changed",
+        (
+            Patch(
+                _INQUIRER,
+                "Inquirer._pursue",
+                "if question.quorum is not self._raft.read_quorum:\n    return 0\nif question.missing <= 0:",
+                "if question.missing <= 0:",
+            ),
+        ),
+        _INQUIRING,
     ),
 ]

@@ -18,7 +18,8 @@ A seed selects among these faults:
     small machines  limits that change, writes that are delayed during a save, and snapshots that are installed by a
                     restart
     clocks          drift within `CLOCK_DRIFT`, and jumps of the wall clock. Some runs exceed the allowed drift. Reads
-                    under a lease may then be stale, but all other checks must pass
+                    under a lease may then be stale, but all other checks must pass. Machines that are paused together
+                    with their clocks; a read that a quorum has confirmed is never stale
 
 At the end all faults stop, and the cluster has to recover by itself within a bounded time. The simulator checks:
 

@@ -18,6 +18,7 @@ from raftkv.core.raft.messages import (
     TimeoutNow,
     TimeoutNowReply,
 )
+from raftkv.core.raft.tracker.confirmation import Confirmation
 from raftkv.core.raft.types import Entry, EntryKind, Proposal
 from raftkv.core.replica.inputs import Applied, NotLeader, Outcome, Refused, Served, Unknown
 from raftkv.core.state.entries import parts_of
@@ -27,6 +28,7 @@ from tests.harness.simulation.snapshot_streams import ToFollower, ToLeader
 WITHOUT_LOCK = "under the lease, without the lock"
 WITH_LOCK = "under the lease, with the lock"
 READ_INDEX = "ReadIndex"
+CONFIRMED = "ReadIndex, by a confirmation"
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +58,21 @@ class Response:
     outcome: Outcome
     path: str = ""
     """How a read made sure that it is not stale."""
+
+
+@dataclass(frozen=True, slots=True)
+class Question:
+    """A leader's request for a confirmation."""
+
+    recipient: int
+    number: int
+
+
+@dataclass(frozen=True, slots=True)
+class Reply:
+    sender: int
+    number: int
+    confirmation: Confirmation
 
 
 def describe(packet: Any) -> str:
@@ -88,6 +105,10 @@ def describe(packet: Any) -> str:
             return f"take over from term {packet.term}"
         case TimeoutNowReply():
             return f"{'takes' if packet.accepted else 'does not take'} over, term {packet.term}"
+        case Question():
+            return f"do I still lead? question {packet.number}"
+        case Reply():
+            return f"follows the leader of term {packet.confirmation.term}, question {packet.number}"
         case Call():
             return f"#{packet.number} {_describe_request(packet.request)}"
         case Response():

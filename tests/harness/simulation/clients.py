@@ -131,6 +131,12 @@ class Client:
         if not self.plan.bound_to:
             self._member = member
 
+    def read_from(self, member: str) -> None:
+        """Talk to this member, and read each key now."""
+        self.talk_to(member)
+        for key in self._run.keys:
+            self._start(Kind.GET, key)
+
     # ---- operations --------------------------------------------------------------------------------------------------
 
     def _go_on(self) -> None:

@@ -24,6 +24,7 @@ from tests.harness.simulation.old_disks import return_old_disk
 from tests.harness.simulation.plan import INJECTED, OF_DIRECTORIES, Fault
 from tests.harness.simulation.readded_members import readd_members
 from tests.harness.simulation.stop_hints import StopHints
+from tests.harness.simulation.stopped_clocks import stop_clocks
 from tests.harness.simulation.transfers import transfer_leadership
 
 _AT_A_START = (Boundary.CREATE, Boundary.RENAME, Boundary.SYNC_DIRECTORY)
@@ -222,6 +223,9 @@ class FaultInjector:
         member.pause()
         self._context.later(member.resume)
 
+    def _stop_clocks(self) -> None:
+        stop_clocks(self._context)
+
     def _clock_jump(self) -> None:
         member, seconds = self._context.victim(), self._context.a_while() * self._rng.choice([-1, 1])
         self._context.say(Fault.CLOCK_JUMP, f"sets {member.name}'s wall clock {seconds:+.3f} s")
@@ -339,6 +343,7 @@ _ACTIONS: dict[Fault, Callable[[FaultInjector], None]] = {
     Fault.CONTESTED_LEADERSHIP: FaultInjector._contest_leadership,
     Fault.TRANSFER: FaultInjector._transfer,
     Fault.PAUSE: FaultInjector._pause,
+    Fault.STOPPED_CLOCK: FaultInjector._stop_clocks,
     Fault.CLOCK_JUMP: FaultInjector._clock_jump,
     Fault.STALL: FaultInjector._stall,
     Fault.IO_ERROR: FaultInjector._io_error,

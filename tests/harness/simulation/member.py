@@ -67,10 +67,11 @@ from raftkv.core.state.hooks import Hooks
 from raftkv.core.state.term_settings import encode_settings, encode_version
 from raftkv.core.storage.interface import Identity, MustRestart, StorageError
 from raftkv.server.waiting import BlockingCaller
-from tests.harness.simulation.calls import WITHOUT_LOCK, Call, Get, Response, describe
+from tests.harness.simulation.calls import CONFIRMED, WITHOUT_LOCK, Call, Get, Question, Reply, Response, describe
 from tests.harness.simulation.checks import Checks
 from tests.harness.simulation.clones import CallBack, Claim
 from tests.harness.simulation.comparisons import Comparer
+from tests.harness.simulation.confirmations import Confirmations, Confirmed
 from tests.harness.simulation.disk import Boundary, Crashed, SimulatedDisk
 from tests.harness.simulation.etcd.service import Service
 from tests.harness.simulation.network import Network, Packet
@@ -198,6 +199,7 @@ class Member:
         self.replica: WatchedReplica | None = None
         self._storage: WatchedStorage | None = None
         self._snapshots: SnapshotStreams | None = None
+        self._confirmations: Confirmations | None = None
         self.small_machine: SmallMachine | None = None
         self._crash: Crashed | None = None
         self._inbox: list[Input] = []
@@ -358,6 +360,8 @@ class Member:
         )
         self.checks.started(self.id, self.replica)
         self.replica.intake.may_gather = plan.seed >= BATCHING_FROM
+        if plan.confirms_reads:
+            self._confirmations = Confirmations(self, world, self._network, plan)
         if plan.has_small_machines:
             self.small_machine = SmallMachine(self, plan, world.random(f"{self.name}/machine {self._process}"))
         if self.comparer is not None:
@@ -531,6 +535,7 @@ class Member:
         if self.replica is not None and self.replica.raft.is_sync_deferred:
             self._world.count("crashes", "while a sync was deferred")
         self.state = State.DOWN
+        self.clock.resume()
         callers, changes, is_deleted = list(self._callers), list(self._changes), self._is_deleted
         if self._service is not None:
             self._service.end()
@@ -565,12 +570,25 @@ class Member:
             self.state = State.PAUSED
             self._note("is paused")
 
+    def pause_machine(self) -> None:
+        """Stop the process and its clocks, as a hypervisor does. As with LEASES = auto, the process gives up its lease
+        before this can happen."""
+        if self.replica is not None:
+            if not self._plan.insists_on_leases:
+                self.replica.raft.give_up_lease("its machine can be paused")
+            self.pause()
+            self.clock.stop()
+
     def resume(self) -> None:
-        """Let it run again. Its clock has not stopped."""
+        """Let it run again."""
         if self.state is State.PAUSED:
             self.state = State.RUNNING
             self._note("resumes")
             arrived, self._stopped = self._stopped, []
+            if self.clock.is_stopped:
+                self.clock.resume()
+                ranks = {source: self._rng.random() for source, _ in arrived}
+                arrived.sort(key=lambda each: ranks[each[0]])  # it reads its connections in any order
             for source, packet in arrived:
                 self._receive(source, packet)
             if self.is_up:
@@ -726,6 +744,9 @@ class Member:
         if isinstance(packet, Call):
             with self._survived("stops"):
                 self._take_call(WatchedCaller(self, source, packet))
+        elif isinstance(packet, Question | Reply):
+            assert self._confirmations is not None
+            self._confirmations.receive(source, packet)
         elif isinstance(packet, SnapshotPacket):
             assert self._snapshots is not None
             self._snapshots.receive(source, packet)
@@ -753,6 +774,8 @@ class Member:
             self._snapshots.lost(packet)
         elif self.state is State.RUNNING and isinstance(packet, Request):
             self.bring(Unreachable(packet.recipient))
+        elif self.state is State.RUNNING and isinstance(packet, Question) and self._confirmations is not None:
+            self._confirmations.lost(packet)
 
     def bring(self, item: Input) -> None:
         self._inbox.append(item)
@@ -769,12 +792,17 @@ class Member:
                 self.bring(Write(Proposal(EntryKind.SETTINGS, encode_version(GROUPS_VERSION)), BlockingCaller()))
             self.bring(Write(request, caller, stream=zlib.crc32(caller.client.encode())))
         elif not isinstance(request, Get):
-            self.bring(Query(request, caller))
+            if not self.confirm(lambda term: self.bring(Query(request, caller, confirmed_in=term))):
+                self.bring(Query(request, caller))
         elif self._rng.random() < 0.3:
             self._readers.append(caller)  # its thread gets to it in the middle of a round
             self._bring_nothing()
         else:
             self._read(caller)
+
+    def confirm(self, confirmed: Confirmed) -> bool:
+        """Let a read wait for a confirmation. Returns False if it needs none, or can't get one."""
+        return self._confirmations is not None and self._confirmations.wait(confirmed)
 
     def _bring_nothing(self) -> None:
         """Make sure that a round begins soon."""
@@ -791,22 +819,30 @@ class Member:
 
     def _read(self, caller: WatchedCaller) -> None:
         """Read one key, as the service does in a thread of its own."""
+        if not self.confirm(partial(self._read_confirmed, caller)):
+            self._look_up(caller, 0)
+
+    def _read_confirmed(self, caller: WatchedCaller, term: int) -> None:
+        with self._survived("stops"):
+            self._look_up(caller, term)
+
+    def _look_up(self, caller: WatchedCaller, confirmed_in: int) -> None:
         assert self.replica is not None
         request = caller.call.request
         assert isinstance(request, Get)
         stoppable = self.stops_readers and not self._in_round and not self._world.is_nested
         self._may_stop_reader = stoppable
         try:
-            found = self.replica.read_under_lease([request.key], self.clock.read)
+            found = self.replica.read_under_lease([request.key], self.clock.read, confirmed_in)
         except _ReaderDied:
             return
         finally:
             self._may_stop_reader = False
         if found is not None:
-            caller.path = WITHOUT_LOCK
+            caller.path = CONFIRMED if confirmed_in else WITHOUT_LOCK
             caller.respond(Served(found.values()[0]))
         else:
-            self.bring(Query(lambda machine: machine.get(request.key), caller))
+            self.bring(Query(lambda machine: machine.get(request.key), caller, confirmed_in=confirmed_in))
 
     def look(self) -> None:
         """A thread reads the state machine, and may be stopped here for any time."""

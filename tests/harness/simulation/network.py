@@ -18,7 +18,7 @@ from typing import Any
 
 from raftkv.core.raft.messages import AppendEntries, Request
 from raftkv.core.raft.types import payload_bytes
-from tests.harness.simulation.calls import describe
+from tests.harness.simulation.calls import Question, Reply, describe
 from tests.harness.simulation.plan import Fault, Plan
 from tests.harness.simulation.snapshot_streams import ToFollower
 from tests.harness.simulation.world import World
@@ -108,7 +108,9 @@ class Network:
         link, rng = self.links[source, target], self._rng
         if link.between_members:
             link.past.append(packet)
-        if link.is_cut:
+        if isinstance(packet, Question | Reply) and (link.is_cut or link.is_clogged) and rng.random() < 0.5:
+            self._deliver(link, packet, delay)  # they have a connection of their own, which may work while others fail
+        elif link.is_cut:
             self._lose(link, packet, "cut")
         elif target in self.firewalls and self._is_blocked(link, packet):
             self._lose(link, packet, "firewall")
@@ -126,7 +128,9 @@ class Network:
                 self._deliver(link, packet, delay)
 
     def _is_blocked(self, link: Link, packet: Packet) -> bool:
-        is_request = isinstance(getattr(packet, "request", packet), Request) or isinstance(packet, ToFollower)
+        is_request = isinstance(getattr(packet, "request", packet), Request) or isinstance(
+            packet, ToFollower | Question
+        )
         return not link.between_members or (is_request and self.firewalls[link.target] is Firewall.STATELESS)
 
     def _deliver(self, link: Link, packet: Packet, delay: float) -> None:

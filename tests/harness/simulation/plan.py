@@ -40,6 +40,7 @@ class Fault(Enum):
     CONTESTED_LEADERSHIP = "contested leadership"
     TRANSFER = "transfer of leadership"
     PAUSE = "pause a process"
+    STOPPED_CLOCK = "pause a machine and its clocks"
     CLOCK_JUMP = "jump of the wall clock"
     STOP_READER = "stop a thread in a read"
     STALL = "stall of a disk"
@@ -73,7 +74,7 @@ INJECTED = tuple(fault for fault in Fault if fault not in (*OF_MESSAGES, *OF_DIR
 OF_SNAPSHOTS = (Fault.CRASH_IN_SAVE, Fault.LAGGING_FOLLOWER)
 """Drawn together with the snapshots, by a generator of their own."""
 _OF_LIVES = (Fault.MEMBERSHIP, Fault.READDED_MEMBERS, Fault.OLD_DISK)
-_BY_SEED = (Fault.STOP_HINT, Fault.WRONG_MTU, Fault.FIREWALL)
+_BY_SEED = (Fault.STOP_HINT, Fault.WRONG_MTU, Fault.FIREWALL, Fault.STOPPED_CLOCK)
 _DRAWN = tuple(fault for fault in Fault if fault not in (*OF_SNAPSHOTS, *_OF_LIVES, *OF_DIRECTORIES, *_BY_SEED))
 
 
@@ -109,6 +110,9 @@ FIREWALLS_EVERY, FIREWALLS_FROM = 13, 2_013_106
 """Likewise for members that nobody can connect to, while their own connections work."""
 DELETIONS_FROM: Final = 2_026_000
 """From this seed on, the faults of directories include a deletion while the process runs."""
+CONFIRMATIONS_FROM: Final = 2_100_000
+"""From this seed on, a leader without a valid lease asks for confirmations, and half of the runs have stopped clocks.
+In earlier seeds it uses only rounds of heartbeats, as a node does on grpcio."""
 VIOLATED_DRIFT: Final = 0.4
 """By what fraction a clock may run too fast or too slow if `Plan.drift_violated`."""
 BATCHING_FROM: Final = 2_000_000
@@ -200,6 +204,9 @@ class Plan:
     has_slow_syncs: bool = False
     has_slow_install: bool = False
     has_small_machines: bool = False
+    confirms_reads: bool = False
+    insists_on_leases: bool = False
+    """As with LEASES = on, a member keeps its lease although its machine may be paused."""
     is_upgraded: bool = False
     """The founding members begin with logs of the earlier release, which name no disks."""
     late_founder: int = 0
@@ -275,8 +282,22 @@ def draw(seed: int, has_users: bool = True) -> Plan:
         plan = _with_stalls(plan, Fault.WRONG_MTU, random.Random(f"{seed}/mtu"))
     if seed >= FIREWALLS_FROM and (seed - FIREWALLS_FROM) % FIREWALLS_EVERY == 0:
         plan = _with_stalls(plan, Fault.FIREWALL, random.Random(f"{seed}/firewalls"))
+    if seed >= CONFIRMATIONS_FROM:
+        plan = _with_confirmations(plan, random.Random(f"{seed}/confirmations"))
     has_hints = seed >= STOP_HINTS_FROM and seed % STOP_HINTS_EVERY == 0
     return replace(plan, faults=plan.faults | {Fault.STOP_HINT}) if has_hints else plan
+
+
+def _with_confirmations(plan: Plan, rng: random.Random) -> Plan:
+    """Runs with stopped clocks have LEASES = off or auto, or on if their reads under a lease may be stale anyway."""
+    plan = replace(plan, confirms_reads=True)
+    if rng.random() < 0.5:
+        return plan
+    others = plan.faults if rng.random() < 0.5 else plan.faults & {*OF_MESSAGES, Fault.REPLAY, Fault.MEMBERSHIP}
+    plan = replace(plan, faults=others | {Fault.STOPPED_CLOCK}, fault_seconds=max(plan.fault_seconds, 30 * plan.step))
+    if plan.drift_violated or rng.random() < 0.5:
+        return replace(plan, insists_on_leases=plan.drift_violated)
+    return replace(plan, configs={id: replace(config, lease_duration=0.0) for id, config in plan.configs.items()})
 
 
 def _with_stalls(plan: Plan, fault: Fault, rng: random.Random) -> Plan:

@@ -78,7 +78,7 @@ class Simulation:
         names = [f"n{member}" for member in plan.members]
         copies = [CLONE] if plan.has(Fault.CLONE) else []
         self.network = Network(world, plan, names, [*(client.name for client in plan.clients), *plan.programs, *copies])
-        self.checks = Checks(world, trusts_clocks=not plan.drift_violated)
+        self.checks = Checks(world, trusts_clocks=not (plan.drift_violated or plan.insists_on_leases))
         self.checks.configuration = Configuration(frozenset(plan.founding_members))
         self.members = {id: Member(world, self.network, self.checks, plan, id) for id in plan.members}
         self.clients = [Client(world, self.network, plan, own, self.recorder) for own in plan.clients]

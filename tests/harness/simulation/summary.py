@@ -11,14 +11,20 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 
 from tests.harness.simulation import founding
-from tests.harness.simulation.calls import READ_INDEX, WITH_LOCK, WITHOUT_LOCK
+from tests.harness.simulation.calls import CONFIRMED, READ_INDEX, WITH_LOCK, WITHOUT_LOCK
 from tests.harness.simulation.disk import Boundary
-from tests.harness.simulation.plan import DELETIONS_FROM, FIREWALLS_FROM, WRONG_MTU_FROM, Fault
+from tests.harness.simulation.plan import CONFIRMATIONS_FROM, DELETIONS_FROM, FIREWALLS_FROM, WRONG_MTU_FROM, Fault
 from tests.harness.simulation.simulation import Report
 
 ENOUGH_SEEDS = 1_000
 """From so many runs on, every kind of fault must have happened."""
-_FIRST_SEEDS = {Fault.WRONG_MTU: WRONG_MTU_FROM, Fault.FIREWALL: FIREWALLS_FROM, Fault.DELETION: DELETIONS_FROM}
+_FIRST_SEEDS = {
+    ("faults", Fault.WRONG_MTU.value): WRONG_MTU_FROM,
+    ("faults", Fault.FIREWALL.value): FIREWALLS_FROM,
+    ("faults", Fault.DELETION.value): DELETIONS_FROM,
+    ("faults", Fault.STOPPED_CLOCK.value): CONFIRMATIONS_FROM,
+    ("reads", CONFIRMED): CONFIRMATIONS_FROM,
+}
 
 _TABLES = (
     "elections",
@@ -100,7 +106,7 @@ EXPECTED: dict[str, tuple[str, ...]] = {
         *("changes committed", "promotions", "adds: done", "removes: done", "moves: done", "wiped disks"),
         "removals of the leader asked for",
     ),
-    "reads": (WITHOUT_LOCK, WITH_LOCK, READ_INDEX),
+    "reads": (WITHOUT_LOCK, WITH_LOCK, READ_INDEX, CONFIRMED),
     "client outcomes": ("no space",),
     "etcd's API": (
         *("Txn: responded", "Txn: unknown", "events", "notices of progress", "watches moved"),
@@ -138,8 +144,8 @@ class Summary:
     counts: Counter[tuple[str, str]] = field(default_factory=Counter)
     violations: list[Report] = field(default_factory=list)
     is_liveness: bool = False
-    high_runs: Counter[Fault] = field(default_factory=Counter)
-    """For each fault of `_FIRST_SEEDS`, the runs with seeds that are high enough to have it."""
+    high_runs: Counter[tuple[str, str]] = field(default_factory=Counter)
+    """For each row of `_FIRST_SEEDS`, the runs with seeds that are high enough to have it."""
 
     @property
     def _expected(self) -> Mapping[str, Iterable[str]]:
@@ -148,7 +154,7 @@ class Summary:
     def add(self, report: Report) -> None:
         """Add the counts of a run."""
         self.runs += 1
-        self.high_runs.update(fault for fault, first in _FIRST_SEEDS.items() if report.seed >= first)
+        self.high_runs.update(row for row, first in _FIRST_SEEDS.items() if report.seed >= first)
         self.events += report.events
         self.virtual_seconds += report.seconds
         self.cpu_seconds += report.cpu_seconds
@@ -161,7 +167,7 @@ class Summary:
         if self.runs < ENOUGH_SEEDS:
             return []
         expected = [(table, row) for table, rows in self._expected.items() for row in rows]
-        excused = [("faults", fault.value) for fault in _FIRST_SEEDS if self.high_runs[fault] < ENOUGH_SEEDS]
+        excused = [row for row in _FIRST_SEEDS if self.high_runs[row] < ENOUGH_SEEDS]
         return [": ".join(each) for each in expected if not self.counts[each] and each not in excused]
 
     @property

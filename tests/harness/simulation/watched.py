@@ -19,7 +19,7 @@ from raftkv.core.state.machine import FrozenState, StateMachine
 from raftkv.core.storage import Storage
 from raftkv.core.storage.interface import SnapshotWriter
 from raftkv.server.peers.bootstrap.types import Place
-from tests.harness.simulation.calls import READ_INDEX, WITH_LOCK, Call
+from tests.harness.simulation.calls import CONFIRMED, READ_INDEX, WITH_LOCK, Call
 from tests.harness.simulation.disk import Boundary
 from tests.harness.simulation.observed_members import incarnation_of
 from tests.harness.simulation.plan import Plan
@@ -136,6 +136,8 @@ class WatchedReplica(Replica):
             lease = self.raft.lease
             if isinstance(item, Query) and isinstance(item.caller, WatchedCaller):
                 item.caller.path = WITH_LOCK if lease is not None and lease.is_valid(now) else READ_INDEX
+                if item.confirmed_in == self.raft.current_term > 0:
+                    item.caller.path = CONFIRMED
             super().step([item], now)
             self.machine.pause()  # as in a long read
 

@@ -123,12 +123,15 @@ class Clock:
         self._start = start
         self._jumped = 0.0
         """The wall clock minus the monotonic one, apart from their start."""
+        self._stopped_at: float | None = None
+        """The true time since which the clocks stand still."""
         self.read = lease_clock(self)
         """The time that the real code reads on this machine, seconds."""
 
     def clock_gettime(self, clock: int) -> float:
         """The operating system's response on this machine."""
-        steady = self._start + self._world.now * self._rate
+        now = self._world.now if self._stopped_at is None else self._stopped_at
+        steady = self._start + now * self._rate
         return steady + self._jumped if clock == self.CLOCK_REALTIME else steady
 
     def true_time(self, shown: float) -> float:
@@ -139,6 +142,21 @@ class Clock:
     def jump(self, seconds: float) -> None:
         """Set the wall clock forward, or back if negative."""
         self._jumped += seconds
+
+    def stop(self) -> None:
+        """Let both clocks stand still, as in a paused virtual machine."""
+        if self._stopped_at is None:
+            self._stopped_at = self._world.now
+
+    def resume(self) -> None:
+        """Let them go on from where they have stopped."""
+        if self._stopped_at is not None:
+            self._start -= (self._world.now - self._stopped_at) * self._rate
+            self._stopped_at = None
+
+    @property
+    def is_stopped(self) -> bool:
+        return self._stopped_at is not None
 
     def reboot(self) -> None:
         """Start from 0, as after a power loss."""

@@ -257,14 +257,23 @@ class Service:
     def is_batching(self) -> bool:
         return self._is_batching
 
-    def confirm(self, confirmed):
-        return False
+    def confirm(self, confirmed: Callable[[int], None]) -> bool:
+        return self._member.confirm(partial(self._read_confirmed, confirmed))
 
-    def read_under_lease(self, keys: Any, confirmed_in=0) -> Found | None:
-        return None
+    def _read_confirmed(self, confirmed: Callable[[int], None], term: int) -> None:
+        if term:
+            self._world.count("etcd's API", "reads that a quorum confirms")
+        self.carry_out(partial(confirmed, term))
 
-    def read_with_revision(self, key, confirmed_in=0):
-        return self._replica.read_with_revision(key, self._member.clock.read) if self._member.has_slow_syncs else None
+    def read_under_lease(self, keys: Any, confirmed_in: int = 0) -> Found | None:
+        if not self._member._plan.confirms_reads:  # earlier seeds stand for runs in which these reads take the lock
+            return None
+        return self._replica.read_under_lease(keys, self._member.clock.read, confirmed_in)
+
+    def read_with_revision(self, key: bytes, confirmed_in: int = 0) -> tuple[bytes | None, int] | None:
+        if not (self._member._plan.confirms_reads or self._member.has_slow_syncs):
+            return None
+        return self._replica.read_with_revision(key, self._member.clock.read, confirmed_in)
 
     def status(self) -> ReplicaStatus:
         return self._replica.status()

@@ -411,3 +411,29 @@ def test_follower_refuses_a_read_of_several_keys() -> None:
     response = cluster.query(follower, lambda machine: sorted(machine.all_keys()))
 
     assert response.outcome == NotLeader(leader.id)
+
+
+def test_confirmation_takes_the_place_of_the_lease_in_its_term() -> None:
+    cluster, leader = leader_with_lease(NO_LEASES)
+    term = leader.raft.current_term
+
+    found = leader.replica.read_under_lease([b"k"], lambda: cluster.now, term)
+
+    assert found is not None
+    assert found.values() == [b"old"]
+    assert leader.replica.read_under_lease([b"k"], lambda: cluster.now, term + 1) is None
+
+
+def test_confirmed_read_needs_all_committed_entries_to_be_applied() -> None:
+    cluster, leader = leader_with_lease(NO_LEASES)
+    leader.machine.applied_index -= 1
+
+    assert leader.replica.read_under_lease([b"k"], lambda: cluster.now, leader.raft.current_term) is None
+
+
+def test_leader_that_steps_down_during_a_confirmed_read_returns_nothing() -> None:
+    cluster, leader = leader_with_lease(NO_LEASES)
+    request = AppendEntries(leader.id % 3 + 1, leader.id, 99, leader.raft.log.last, (), 0, 0, 1)
+    leader.machine.meanwhile = lambda: leader.raft.step(request, cluster.now)
+
+    assert leader.replica.read_under_lease([b"k"], lambda: cluster.now, leader.raft.current_term) is None
