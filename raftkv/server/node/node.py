@@ -211,14 +211,10 @@ class NodeRuntime:
             self._strangers,
         )
         listening = listener_limits(config, memory_limit())
-        self.listener: Listener = Listener(listening, sockets, pools, self.server, self._run_queued, tls)
+        self.listener: Listener = Listener(listening, sockets, pools, self.server, self.server.proposer.run_round, tls)
         self.confirmer: Confirmer = Confirmer(
             self._replica.raft, self._peers, self.listener.client_loop, config.peer_timeout, pools.note_bug
         )
-
-    def _run_queued(self) -> None:
-        self.server.proposer.flush()
-        self.lock.run_queued()
 
     def _build_apis(self, page_checks: PageChecks) -> None:
         config = self._config
