@@ -103,9 +103,9 @@ class ReplicaStatus:
     replication_stall: Stall = Stall.NONE
     """Whether the leader's entries do not arrive at this member or at a quorum, although its heartbeats do."""
     has_lost_directory: bool = False
-    uses_lease: bool = False
-    """Whether this member serves reads under a lease when it leads. `lease_reason` says why, or why not."""
-    lease_reason: str = ""
+    reads: str = ""
+    """How this member serves reads when it leads: "lease" or "quorum". `reads_reason` says why."""
+    reads_reason: str = ""
 
     def membership_of(self, member: int) -> str:
         """A member's part in the latest configuration of this log: voter, learner or none."""
@@ -227,8 +227,8 @@ class Replica:
             has_caught_up=self.machine.applied_index >= raft.caught_up_at,
             replication_stall=stalls.known_stall(raft),
             has_lost_directory=raft.has_lost_directory,
-            uses_lease=config.lease_duration > 0,
-            lease_reason=config.lease_reason,
+            reads="lease" if config.lease_duration else "quorum",
+            reads_reason=config.lease_reason,
         )
 
     # ---- inputs ------------------------------------------------------------------------------------------------------
