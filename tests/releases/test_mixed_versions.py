@@ -14,6 +14,7 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.etcd_calls import Calls, Watching
 from tests.support.long_tests import slow_test, slow_variants
 from tests.support.processes import ROOT, Cluster, run, unexpected_in, wait_until
+from tests.support.reads import read_until_connected
 from tests.support.releases import LAST_RELEASE, RELEASES, program_of
 from tests.support.settings import STEADY
 
@@ -74,6 +75,20 @@ def test_library_works_with_a_leader_of_the_other_version(cluster, client, relea
 @pytest.mark.parametrize("older", ["1.9.0", "1.2.0", "1.1.0", "0.1.0"])
 def test_library_of_an_older_release_works(cluster, client, leader, older, tmp_path):
     use_library(program_of(RELEASES[older], tmp_path).parent, cluster, f"library-{older}")
+
+
+@slow_test
+def test_round_of_heartbeats_serves_reads_that_need_an_old_voter(release, tmp_path):
+    with Cluster(tmp_path / "cluster", 3, {**SETTINGS, "LEASES": "off"}, is_forked=True) as cluster:
+        start_mixed(cluster, release)
+        client = cluster.client(60)
+        cluster.wait_caught_up(60)
+        assert client.transfer_leadership(NEW) == NEW
+        read_until_connected(client, [cluster[3]])
+        cluster[3].pause()  # now each read needs the old member, and so a round of heartbeats
+        assert [client.get("k") for _ in range(50)] == [b""] * 50
+        cluster[3].resume()
+        assert not any(unexpected_in(node.whole_log) for node in cluster.nodes)
 
 
 @pytest.mark.parametrize("leader", [OLD, NEW])

@@ -139,6 +139,9 @@ class FakeHost:
         elif isinstance(item, SnapshotReceived):
             self.reply(item.message)
 
+    def submit_together(self, work):
+        work()
+
     def delegate(self, item: Input) -> None:
         self.delegated.append(item)
         self.submit(item)

@@ -56,6 +56,7 @@ class MemberHost:
         self.now: Callable[[], float] = clock.now
         self.status = disk.status
         self.submit = lock.submit
+        self.submit_together = lock.submit_together
         self.delegate = lock.delegate
         self.enqueue = lock.enqueue
         self.is_batching = lock.is_batching

@@ -95,6 +95,16 @@ class ReplicaLock(Generic[Input]):
         self._queue.append(item)
         self._try_run()
 
+    def submit_together(self, work: Callable[[], None]) -> None:
+        """Call `work`, and process the inputs that it submits in one round. `work` must not wait."""
+        has_lock = self._lock.acquire(blocking=False)  # while any thread has the lock, `submit` only queues
+        try:
+            work()
+        finally:
+            if has_lock:
+                self._lock.release()
+            self._try_run()
+
     def enqueue(self, item: Input) -> None:
         """Queue an input. An event loop processes it when it has read all that has arrived, together with the other
         inputs. Any other thread delegates it, so the caller may hold locks, and never waits for the disk."""

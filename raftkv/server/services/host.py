@@ -45,8 +45,8 @@ class HostFounding(Protocol):
 
 
 class Host(Protocol):
-    """The member (node/host.py). All methods are safe from any thread. `ReplicaLock` implements `submit`, `delegate`,
-    `enqueue`, `is_batching` and `run_queued`."""
+    """The member (node/host.py). All methods are safe from any thread. `ReplicaLock` implements those from `submit`
+    to `run_queued`."""
 
     @property
     def membership(self) -> Membership: ...
@@ -82,6 +82,9 @@ class Host(Protocol):
 
     def submit(self, item: Input) -> None:
         """Pass an input to the replica, and process it now, or let the thread that holds the replica's lock do it."""
+
+    def submit_together(self, work: Callable[[], None]) -> None:
+        """Call `work`, and process the inputs that it submits in one round."""
 
     def delegate(self, item: Input) -> None:
         """Pass an input to the replica for another thread to process."""

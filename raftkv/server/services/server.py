@@ -113,6 +113,7 @@ class Server:
             limits.max_batch_bytes,
             limits.max_batch_operations,
             host.member_id,
+            host.submit_together,
         )
         self.proposer: Proposer = Proposer(host, self.link, timeout, limits.max_batch_bytes)
         self.sorter = Sorter(machine, self.read_locally)

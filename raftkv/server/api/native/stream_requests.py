@@ -124,6 +124,8 @@ class StreamRequests:
         self.account = call.account
         self.order = WriteOrder(caller)
         self._status = status
+        self._read_index = 0
+        """The last read index that the follower has got. The replica knows that the follower waits for this entry."""
         self._call = call
         self._server = context.server
         self._service = context.server.leader_only
@@ -181,7 +183,7 @@ class StreamRequests:
                 self._call_method(request)
             else:
                 raise invalid(_ONE_FIELD)
-            if request.sender:
+            if request.sender and batch:
                 self._server.host.enqueue(FollowerWaits(request.sender))
         except RpcError as error:
             self.fail(request.id, error, bool(request.batch))
@@ -278,12 +280,19 @@ class StreamRequests:
             else:
                 self.fail(request.id, _NOT_LEADER)
 
+        def send_index(index: object) -> None:
+            respond(index)
+            # Not when the request arrives: the index may have grown during its confirmation.
+            if request.sender and isinstance(index, int) and index != self._read_index:
+                self._read_index = index
+                self._server.host.enqueue(FollowerWaits(request.sender))
+
         self._require_member()
         server = self._server
         if not server.host.is_leader:
             respond(None)
         elif request.read_index:
-            server.proposer.read_index(respond, request.deadlines)
+            server.proposer.read_index(send_index, request.deadlines)
         elif request.keep_alive:
             run_steps(server.leases.renew(request.keep_alive, request.is_anonymous, may_forward=False), respond)
         else:

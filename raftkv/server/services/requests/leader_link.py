@@ -70,14 +70,16 @@ class LeaderLink:
         max_batch_bytes: int = 2 * _MAX_BATCH_BYTES,
         max_batch_operations: int = MAX_PENDING_WRITES,
         member_id: int = 0,
+        together: Callable[[Callable[[], None]], None] = lambda work: work(),
     ) -> None:
         """`leader_addresses` returns where the leader may listen; nothing if none is known. A write is dropped once its
         call is no longer open (`is_open`); any other request fails after `timeout` seconds. `max_unanswered` returns
         how many pending writes the cluster allows a session. The leader refuses batches beyond `max_batch_bytes` or
-        `max_batch_operations`."""
+        `max_batch_operations`. `together` is `Host.submit_together`."""
         self._leader_addresses = leader_addresses
         self._connect = connect
         self._me = member_id
+        self._together = together
         self._is_open = is_open
         self._max_unanswered = max_unanswered
         self._timeout = timeout
@@ -189,8 +191,7 @@ class LeaderLink:
                 elif number in self._writes:
                     (operation, _, _), done = self._writes.pop(number)
                     outcomes.append((done, result if _is_known(operation, result) else failures.TIMED_OUT_LEADER_LOST))
-        for done, outcome in outcomes:
-            done(outcome)
+        _pass_on(outcomes)
         self.flush()  # the session has capacity for more writes
 
     def missed(self) -> None:
@@ -300,8 +301,10 @@ class LeaderLink:
                     self.session = reply.session
                 if reply.id in self._requests:
                     outcomes = [(done, reply.number) for done in self._requests.pop(reply.id).done]
-        for done, outcome in outcomes:
-            done(outcome)
+        if len(outcomes) > 1:  # the reads that share an index also share a round, and a system call for each client
+            self._together(partial(_pass_on, outcomes))
+        else:
+            _pass_on(outcomes)
         self.flush()
 
     def _take_refused(self, numbers: list[int], reply: wire.ClientReply) -> list[tuple[Done, object]]:
@@ -328,6 +331,11 @@ class LeaderLink:
                 self._not_before = time.monotonic() + _PAUSE_S
                 if stream is not None:
                     stream.cancel()
+
+
+def _pass_on(outcomes: list[tuple[Done, object]]) -> None:
+    for done, outcome in outcomes:
+        done(outcome)
 
 
 def _is_known(operation: Operation, result: Result) -> bool:

@@ -254,6 +254,9 @@ class Service:
 
     delegate = enqueue = submit
 
+    def submit_together(self, work):
+        work()
+
     def is_batching(self) -> bool:
         return self._is_batching
 

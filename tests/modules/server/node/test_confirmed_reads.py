@@ -3,6 +3,7 @@
 import threading
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
+from queue import SimpleQueue
 
 import grpc
 import pytest
@@ -179,6 +180,17 @@ def test_reads_wait_for_a_quorum_within_the_budget_and_in_order(members, leader,
     assert (order, budget.used) == ([*range(10)], 0)
 
 
+def test_follower_is_told_of_the_commits_during_the_confirmation_of_its_read_index(members, leader, client):
+    found = SimpleQueue()
+    with deaf(members, 2, 3):
+        members.nodes[2].server.proposer.read(lambda machine: machine.get(b"late"), None, found.put)
+        await_question(leader)
+        client.set("late", "v")
+    assert found.get(timeout=60) == b"v"
+    progress = leader._replica.raft.role.progress[2]
+    wait_until(lambda: progress.awaited_index >= leader.state.applied_index, "it need not wait for a heartbeat", 10)
+
+
 def test_read_sees_the_pipelined_writes_that_have_returned(leader, client):
     writes = [client.set_async("counter", str(number)) for number in range(300)]
     for number in range(0, 300, 10):
@@ -248,6 +260,16 @@ def test_streams_exist_only_while_reads_need_them(new_members, monkeypatch):
     monkeypatch.setattr(confirmer, "UNUSED_S", 0.0)
     assert read(leader).wait(60) == Served(b"v")
     wait_until(lambda: not leader.confirmer._senders, "the streams are closed")
+
+
+@slow_test
+def test_voter_that_offers_no_stream_is_not_called(new_members):
+    members = new_members(3, STEADY)
+    members.open(2)._peer_calls.ping_reply = b""  # as from 1.10.0
+    members.nodes[2].start()
+    members.start(1, 3)
+    connect(members.elect(1), 3)
+    assert members.nodes[2].listener.methods.tallies[METHOD].started == 0
 
 
 @slow_test

@@ -155,6 +155,15 @@ def test_delegating_thread_never_runs_a_round() -> None:
     assert worker.batches == [[1, 2]]
 
 
+def test_inputs_that_are_submitted_together_share_a_round() -> None:
+    worker = Worker()
+    lock: ReplicaLock[int] = ReplicaLock(clock.now, lambda error: pytest.fail(str(error)))
+    lock.attach(worker)
+    lock.submit_together(lambda: [lock.submit(item) for item in (1, 2, 3)])
+    lock.submit(4)
+    assert worker.batches == [[1, 2, 3], [4]]
+
+
 def test_input_of_a_thread_that_is_no_event_loop_is_processed_by_the_timer(running: Running) -> None:
     assert not running.lock.is_batching()
     running.lock.enqueue(1)
