@@ -63,15 +63,15 @@ ACCESS = [
         "a native read shows a value that was written after its user had lost the right",
         *(
             _REQUESTS,
-            "_may_still_read",
-            "except RpcError:\n    return False",
+            "_if_still_allowed",
+            "except RpcError:\n    found = NOT_READ",
             "except RpcError:\n    pass",
         ),
         _TEST_GUARD,
     ),
     _mutant(
         "a read of one key under the lease shows a value that was written after its user had lost the right",
-        *(_REQUESTS, "LeaderOnly.read_keys", "caller.is_outdated", "False"),
+        *(_REQUESTS, "LeaderOnly.read_keys", " or not caller.is_unchecked", ""),
         _TEST_GUARD,
     ),
     _mutant(

@@ -193,16 +193,11 @@ class LeaderOnly:
             keys = [key]
         else:
             keys, refused = self._checks.check_keys(keys, caller, requester.is_single)
-
-        def finish(found: Found) -> None:
-            if caller.is_outdated and not _may_still_read(caller, keys):
-                if requester.is_single:
-                    raise errors.OLD_AUTH_REVISION.new(StatusCode.UNAUTHENTICATED)
-                found = NOT_READ
-            if requester.is_single:
-                _require_no_login(caller)
-            respond(refused, _without_values(found) if wanted == "existence" else found)
-
+        finish: Done = partial(respond, refused)
+        if wanted == "existence":
+            finish = partial(_without_values, finish)
+        if requester.is_single or not caller.is_unchecked:
+            finish = partial(_if_still_allowed, caller, keys, requester.is_single, finish)
         found: Found | None = NOT_READ
         if len(refused) < len(keys):
             find = partial(self._find, keys, wanted)
@@ -246,12 +241,18 @@ class LeaderOnly:
         self._proposer.linearize(partial(find_keys, self._sorter, prefix), wait)
 
 
-def _may_still_read(caller: Caller, keys: Sequence[bytes]) -> bool:
-    try:
-        Authorization(caller, [ReadKeys(key) for key in keys if key]).check()
-    except RpcError:
-        return False
-    return True
+def _if_still_allowed(caller: Caller, keys: Sequence[bytes], is_single: bool, respond: Done, found: Found) -> None:
+    """Respond to a read of keys, which must show nothing that was written after the caller had lost its right."""
+    if caller.is_outdated:
+        try:
+            Authorization(caller, [ReadKeys(key) for key in keys if key]).check()
+        except RpcError:
+            found = NOT_READ
+    if is_single and found is NOT_READ:
+        raise errors.OLD_AUTH_REVISION.new(StatusCode.UNAUTHENTICATED)
+    if is_single:
+        _require_no_login(caller)
+    respond(found)
 
 
 def _require_no_login(caller: Caller) -> None:
@@ -260,8 +261,8 @@ def _require_no_login(caller: Caller) -> None:
         raise errors.USER_EMPTY.new(StatusCode.UNAUTHENTICATED)
 
 
-def _without_values(found: Found) -> Found:
-    return Found([record and _EMPTY for record in found.records], 0)
+def _without_values(respond: Done, found: Found) -> None:
+    respond(Found([record and _EMPTY for record in found.records], 0))
 
 
 class _LeaderOnlyWaiter:

@@ -189,7 +189,8 @@ class Proposer:
     def run_round(self) -> None:
         """Pass on the collected writes, and let the replica process all that this thread has queued. An event loop
         calls this when it has read all that has arrived."""
-        self.flush()
+        if self._collected or self._open:  # saves a call for each native request
+            self.flush()
         self.host.run_queued()
 
     # ---- at the leader -----------------------------------------------------------------------------------------------
