@@ -14,12 +14,14 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
 from pathlib import Path
+from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.client.errors import Error
 from raftkv.common.protocol.addresses import canonical, check_reachable, parse_members
 from raftkv.common.rpc.sockets.listening import CannotListen
 from raftkv.common.system import timed_waits
+from raftkv.common.system.threads import new_thread
 from raftkv.core.replica.inputs import LocalQuery, Served
 from raftkv.core.state.machine import StateMachine
 from raftkv.core.storage.data_directory import read_identity
@@ -113,6 +115,8 @@ class RaftNode:
         self._process = os.getpid()
         self._reporter: threading.Thread | None = None
         self._restarting = threading.Lock()
+        self._reactions: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        """What the thread *supervisor* has to do after an error. None ends it."""
         try:
             complete_replacement(Path(directory))
         except StorageError as error:
@@ -130,7 +134,7 @@ class RaftNode:
         self._raise_interruption()
         self._node.await_vote()
         if on_leadership is not None:
-            self._reporter = threading.Thread(target=self._report, args=[on_leadership], name="leadership", daemon=True)
+            self._reporter = new_thread("leadership", self._report, on_leadership)
             self._reporter.start()
 
     def __repr__(self) -> str:
@@ -223,8 +227,15 @@ class RaftNode:
     def _start(self, start: Start) -> None:
         with self._lock, ExitStack() as undo:
             self._log = undo.enter_context(closing(QueuedLogger(log)))
+            # This thread starts in advance, since the error may be that the system refuses further threads.
+            new_thread("supervisor", self._supervise).start()
+            undo.callback(self._reactions.put, None)
             self._run(start)
             undo.pop_all()
+
+    def _supervise(self) -> None:
+        while (react := self._reactions.get()) is not None:
+            react()
 
     def _run(self, start: Start) -> None:
         """Build the node and start it. The caller holds `_lock`. Raises OSError."""
@@ -250,11 +261,11 @@ class RaftNode:
         with self._lock:
             if not self._is_running:
                 return
-            self._node.stop(0)
-            self._restarting.release()
             try:
+                self._node.stop(0)
+                self._restarting.release()
                 self._run(replace(self._arguments, known=read_identity(self._arguments.directory)))
-            except OSError as error:
+            except BaseException as error:
                 self._is_running = False
                 self._stopped.set()
                 self._fail(error.__cause__ or error)
@@ -315,6 +326,7 @@ class RaftNode:
 
     def _stop(self) -> None:
         with self._lock:
+            self._reactions.put(None)
             if self._is_running:
                 self._is_running = False
                 self._stopped.set()
@@ -329,12 +341,12 @@ class RaftNode:
         if isinstance(error, Misplaced):
             if self._restarting.acquire(blocking=False):
                 log.warning("node %d %s; it starts again", self.id, error)
-                threading.Thread(target=self._restart, name="restart", daemon=True).start()
+                self._reactions.put(self._restart)
         elif self.error is None:
             self.error = error
             bug = None if isinstance(error, StorageError | CannotJoin | CannotListen) else error
             log.critical("node %d stops: %s", self.id, error, exc_info=bug)
-            threading.Thread(target=self._stop, name="stop", daemon=True).start()
+            self._reactions.put(self._stop)
 
 
 def _about_reloader(error: Exception) -> str:

@@ -21,6 +21,7 @@ from raftkv.common.rpc.frames import END_HEADERS, END_STREAM, frame
 from raftkv.common.rpc.server import SILENCE_S, RpcServer
 from raftkv.common.rpc.sockets.listening import ServerSockets
 from raftkv.common.rpc.tls.server import ServerTls
+from raftkv.common.system.threads import failures_to
 from tests.support.processes import wait_until
 
 HUGE = frames.settings((frames.INITIAL_WINDOW_SIZE, frames.LARGEST_WINDOW)) + frames.window_update(
@@ -199,7 +200,8 @@ class Serving:
         sockets = ServerSockets()
         self.port = sockets.listen("127.0.0.1:0")
         note = self.bugs.append
-        self.server = RpcServer(sockets, self._find, note, note, max_message_bytes, max_calls, 1000, tls)
+        with failures_to(note):
+            self.server = RpcServer(sockets, self._find, note, max_message_bytes, max_calls, 1000, tls)
         self.address = f"127.0.0.1:{self.port}"
         self.server.start()
 

@@ -18,6 +18,7 @@ from raftkv.common.rpc.counting.calls import Calls
 from raftkv.common.rpc.headers import RequestHeaders
 from raftkv.common.rpc.methods import Methods
 from raftkv.common.rpc.sockets.accounts import MEMBERS, Account
+from raftkv.common.system.threads import failures_to
 from raftkv.core.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -353,22 +354,23 @@ def fake_node(
     listening = ListenerLimits(**{**SERVER_LIMITS, **server_limits}, call_timeout=limits.call_timeout)
     sockets = new_sockets(listening, None)
     address = f"127.0.0.1:{sockets.listen('127.0.0.1:0')}"
-    pools = Pools(listening.client_threads, 2, bugs.append)
-    host.machine = StateMachine(Hooks(auth_changed=lambda: authenticator.check_open_calls()))
-    receiver = SnapshotReceiver(host, IncomingSnapshot(lambda: storage.begin_snapshot()), notes.append)
-    core = Server(host, limits, 1.0, pools.run_call)
-    server = Listener(listening, sockets, pools, core, host.run_queued)
-    peer_calls = host.peer_calls = PeerCalls(
-        host, core, 5.0, receiver, lambda *_: None, server.needs_proof, core.callers.admit_member
-    )
-    peers = PeerApi(peer_calls, server, core.profiles.respond)
-    authenticator = Authenticator(core)
-    native = NativeApi(core, authenticator, server)
-    register_health(server.methods, server.client_loop)
-    register_reflection(server.methods, server.client_loop)
-    server.start()
-    server.client_loop.run(host.run_queued)  # so that its first requests are queued too
-    native.context.start()
+    with failures_to(bugs.append):
+        pools = Pools(listening.client_threads, 2, bugs.append)
+        host.machine = StateMachine(Hooks(auth_changed=lambda: authenticator.check_open_calls()))
+        receiver = SnapshotReceiver(host, IncomingSnapshot(lambda: storage.begin_snapshot()), notes.append)
+        core = Server(host, limits, 1.0, pools.run_call)
+        server = Listener(listening, sockets, pools, core, host.run_queued)
+        peer_calls = host.peer_calls = PeerCalls(
+            host, core, 5.0, receiver, lambda *_: None, server.needs_proof, core.callers.admit_member
+        )
+        peers = PeerApi(peer_calls, server, core.profiles.respond)
+        authenticator = Authenticator(core)
+        native = NativeApi(core, authenticator, server)
+        register_health(server.methods, server.client_loop)
+        register_reflection(server.methods, server.client_loop)
+        server.start()
+        server.client_loop.run(host.run_queued)  # so that its first requests are queued too
+        native.context.start()
     # On a busy machine the probe widens the window to over 20 MB, and a client that does not read gets all responses.
     channel = grpc.insecure_channel(address, [("grpc.use_local_subchannel_pool", 1), ("grpc.http2.bdp_probe", 0)])
     node = FakeNode(

@@ -19,11 +19,13 @@ from contextlib import suppress
 from typing import Any, Final, Protocol
 
 from raftkv.common.system import sockets, timed_waits
+from raftkv.common.system.threads import new_thread
 
 _LONGEST_READING_S: Final = 0.005
 """After this time, a round stops reading and processes the data. The next round reads the rest."""
 _BLOCKED_S: Final = 1.0
 """A loop whose `work` has taken this long may get a substitute."""
+_ALIVE_CHECK_S: Final = 0.05
 _READABLE: Final = sockets.READABLE
 _WRITABLE: Final = sockets.WRITABLE
 _NEW_EPOLL: Final[Any] = getattr(select, "epoll", None)  # mypyc refuses `select.epoll` on macOS
@@ -52,14 +54,12 @@ class Loop:
         self,
         name: str,
         work: Callable[[], None],
-        fail: Callable[[BaseException], None],
         tick: Callable[[float], float] | None = None,
         max_connections: int | None = None,
     ) -> None:
         """`work` is called after the reading in each round. `tick` gets the time (time.monotonic), and returns the time
-        at which it has to be called again. `fail` gets an exception that ends the thread."""
+        at which it has to be called again. An exception ends the thread (system/threads.py)."""
         self.work = work
-        self._fail = fail
         self._tick = tick
         self._max_connections = max_connections
         self._poll: Any = None
@@ -79,7 +79,7 @@ class Loop:
         """A time of time.monotonic, which is reset before `alarm` is called. Only for the loop's thread."""
         self._submitted: deque[Callable[[], None]] = deque()
         self._is_stopping = False
-        self._thread = threading.Thread(target=self._run, name=name, daemon=True)
+        self._thread = new_thread(name, self._run)
         self._thread_id = 0
         self.woke_at = 0.0
         """When the loop last had something to do."""
@@ -116,17 +116,19 @@ class Loop:
 
     def run(self, work: Callable[[], None]) -> None:
         """Like `submit`, but wait until the work is done. Call this from another thread, or before `start`."""
-        if not self._thread.is_alive():
-            work()
-            return
         done = timed_waits.event()
 
         def run() -> None:
             work()
             done.set()
 
-        self.submit(run)
-        done.wait()
+        if self._thread.is_alive():
+            self.submit(run)
+        # A thread that has failed is still alive while its handler runs, but does no more work.
+        while self._thread.is_alive() and not done.wait(_ALIVE_CHECK_S):
+            pass
+        if not done.is_set():
+            work()
 
     def raise_alarm(self) -> None:
         """Let the loop call `alarm` when it has read all that has arrived. Safe from any thread."""
@@ -156,7 +158,7 @@ class Loop:
                 return
             # The loop and its substitute never read connections at the same time: this method sets `_substitute` before
             # it reads `_working_since`, and the loop resets `_working_since` before it reads `_substitute`.
-            self._substitute = threading.Thread(target=self._run_substitute, name="substitute", daemon=True)
+            self._substitute = new_thread("substitute", self._run_substitute)
             if self.is_blocked:
                 with suppress(RuntimeError):  # the system can't start another thread
                     self._substitute.start()
@@ -182,46 +184,40 @@ class Loop:
         del self._readables[readable.fileno()]
 
     def _run(self) -> None:
-        try:
-            self._thread_id = threading.get_ident()
-            due = 0.0 if self._tick else math.inf
-            while not self._is_stopping or self._submitted:
-                if not self._ready:
-                    until = min(due, self.alarm_at)
-                    seconds = None if until == math.inf else max(until - time.monotonic(), 0.0)
-                    self._ready.extend(self._poll.poll(seconds if _HAS_EPOLL or seconds is None else 1000 * seconds))
-                self.woke_at = now = time.monotonic()
-                if self._tick is not None and now >= due:
-                    due = self._tick(now)
-                self._read(now)
-                if now >= self.alarm_at:
-                    self.alarm_at = math.inf
-                    self.alarm()
-                while True:
-                    self._working_since = now
-                    try:
-                        self.work()
-                    finally:
-                        self._working_since = math.inf
-                        if self._substitute is not None:
-                            self._stop_substitute()
-                    if not self.after_work:
-                        break
-                    while self.after_work:  # a sent response may let a waiting request begin, so `work` runs again
-                        self.after_work.pop()()
-        except BaseException as bug:
-            self._fail(bug)
+        self._thread_id = threading.get_ident()
+        due = 0.0 if self._tick else math.inf
+        while not self._is_stopping or self._submitted:
+            if not self._ready:
+                until = min(due, self.alarm_at)
+                seconds = None if until == math.inf else max(until - time.monotonic(), 0.0)
+                self._ready.extend(self._poll.poll(seconds if _HAS_EPOLL or seconds is None else 1000 * seconds))
+            self.woke_at = now = time.monotonic()
+            if self._tick is not None and now >= due:
+                due = self._tick(now)
+            self._read(now)
+            if now >= self.alarm_at:
+                self.alarm_at = math.inf
+                self.alarm()
+            while True:
+                self._working_since = now
+                try:
+                    self.work()
+                finally:
+                    self._working_since = math.inf
+                    if self._substitute is not None:
+                        self._stop_substitute()
+                if not self.after_work:
+                    break
+                while self.after_work:  # a sent response may let a waiting request begin, so `work` runs again
+                    self.after_work.pop()()
 
     def _run_substitute(self) -> None:
-        try:
-            while self._substitute is not None:
-                while self.after_work:
-                    self.after_work.pop()()
-                if not self._ready:
-                    self._ready.extend(self._poll.poll(None))
-                self._read(time.monotonic())
-        except BaseException as bug:
-            self._fail(bug)
+        while self._substitute is not None:
+            while self.after_work:
+                self.after_work.pop()()
+            if not self._ready:
+                self._ready.extend(self._poll.poll(None))
+            self._read(time.monotonic())
 
     def _stop_substitute(self) -> None:
         with self._substitute_lock:

@@ -63,7 +63,6 @@ class RpcServer:
         self,
         sockets: ServerSockets,
         find: Callable[[str], RpcMethod | None],
-        fail: Callable[[BaseException], None],
         note_bug: Callable[[BaseException], None],
         max_message_bytes: int,
         max_calls: int,
@@ -78,11 +77,10 @@ class RpcServer:
         run_queued: Callable[[], None] | None = None,
         limiter: LargeRequestLimiter | None = None,
     ) -> None:
-        """`find` returns the method of a path. `fail` gets an exception that must stop the process, `note_bug` one that
-        has only ended a connection. `max_calls` limits the concurrent calls of a connection. `max_message_bytes` limits
-        the size of a request. Without `tls`, all connections are plain. With `run_queued`, clients get a loop of their
-        own, which calls it after it has read all data that had arrived. A node with little memory has a
-        `limiter`."""
+        """`find` returns the method of a path. `note_bug` gets an exception that has only ended a connection.
+        `max_calls` limits the concurrent calls of a connection. `max_message_bytes` limits the size of a request.
+        Without `tls`, all connections are plain. With `run_queued`, clients get a loop of their own, which calls it
+        after it has read all data that had arrived. A node with little memory has a `limiter`."""
         least = 2 * max_message_bytes
         of_clients = 0 if limiter is None else max(8 * limiter.limit, least)
         arriving = Arriving(max(_ARRIVING_BYTES, least), share_per_address, max_message_bytes, of_clients)
@@ -109,8 +107,7 @@ class RpcServer:
         self._past_traffic: Counter[tuple[Loop, str]] = Counter()
         """(loop, direction) -> bytes on connections that have ended."""
         self._ended = timed_waits.condition()
-        self._fail = fail
-        self._acceptor_loop = Loop("acceptor", lambda: None, fail, self._tick)
+        self._acceptor_loop = Loop("acceptor", lambda: None, self._tick)
         self._loops = [self._acceptor_loop]
         self.handshake_loop = None if tls is None else self.add_loop("handshakes")
         """Does only the TLS handshakes of clients. In a shared loop, many at once would delay heartbeats and calls."""
@@ -131,7 +128,7 @@ class RpcServer:
 
     def add_loop(self, name: str, work: Callable[[], None] = lambda: None, max_connections: int | None = None) -> Loop:
         """Create another loop for the connections of methods that are registered with it. Call this before `start`."""
-        self._loops.append(Loop(name, work, self._fail, max_connections=max_connections))
+        self._loops.append(Loop(name, work, max_connections=max_connections))
         return self._loops[-1]
 
     def serve_http(

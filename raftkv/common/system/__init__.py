@@ -1,1 +1,2 @@
-"""The operating system and the terminal: clocks, timed waits, sockets, text files, shell quoting and progress."""
+"""The operating system and the terminal: clocks, threads, timed waits, sockets, text files, shell quoting and
+progress."""

@@ -19,6 +19,7 @@ from types import BuiltinFunctionType, ModuleType
 from typing import Any, Final
 
 from raftkv.common.system.sockets import select_ready, shutdown_deferring_close
+from raftkv.common.system.threads import HANDLER, new_thread, run_with_handler
 
 DONT_WAIT: Final = int(getattr(socket, "MSG_DONTWAIT", 0))
 """The flag for a `send` that must not block. Windows has none, and macOS ignores it: they get a `PolledSocket`."""
@@ -71,10 +72,10 @@ def start_thread(name: str, function: Callable[..., object], *arguments: Any) ->
     """Run the function in a daemon thread. Raises RuntimeError if the system cannot start one."""
     if has_green_threads():
         # `Thread.start` would switch to other greenlets, while the caller holds a lock or runs in an event loop.
-        _thread.start_new_thread(function, arguments)
+        _thread.start_new_thread(run_with_handler, (HANDLER.get(), function, arguments))
         return
     try:
-        threading.Thread(target=function, args=arguments, name=name, daemon=True).start()
+        new_thread(name, function, *arguments).start()
     except BaseException:
         # A signal handler's exception may leave this lock held, and then no other thread could start a thread.
         release_if_held(getattr(threading, "_active_limbo_lock", threading.RLock()))

@@ -151,7 +151,6 @@ class Listener:
         self._rpc = _server_type(limits)(
             sockets,
             self.methods.find,
-            pools.fail,
             pools.note_bug,
             limits.max_message_bytes,
             limits.max_waiting_calls,

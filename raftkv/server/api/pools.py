@@ -15,12 +15,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from typing import Final
 
 from raftkv.common.rpc.methods import Run
+from raftkv.common.system.threads import new_pool
 from raftkv.core.raft.log import InvariantBroken
 from raftkv.core.storage.interface import StorageError
 
@@ -34,7 +34,7 @@ _PEERS_AT_LEAST: Final = 8
 class Pools:
     def __init__(self, client_threads: int, peers: int, fail: Callable[[BaseException], None]) -> None:
         """`fail` has to stop the node. It gets an exception after which the node's responses could be wrong."""
-        self.fail = fail
+        self._fail = fail
         self.bugs = 0
         """The number of exceptions that have ended only the call or the connection that caused them."""
         self.peers = peers = max(peers, _PEERS_AT_LEAST)
@@ -48,13 +48,13 @@ class Pools:
             "install": peers + 1,
             "backup": _BACKUP_THREADS,
         }
-        self._pools = {name: ThreadPoolExecutor(count, name) for name, count in threads.items()}
+        self._pools = {name: new_pool(name, count) for name, count in threads.items()}
         self.run_call: Run = partial(self._submit, "client", self.note_bug)
         """Does the work of a client's call. An exception is handled as in any other call."""
 
     def runner(self, name: str) -> Run:
         """Return a function that does work in a thread of this pool. An exception stops the node."""
-        return partial(self._submit, name, self.fail)
+        return partial(self._submit, name, self._fail)
 
     def start(self) -> None:
         for pool in self._pools.values():
@@ -80,7 +80,7 @@ class Pools:
         """Handle an exception of a call or a connection. It is only logged, since otherwise one client could stop every
         node that it calls. But after a failure of the disk or of the algorithm, the node has to stop."""
         if isinstance(bug, StorageError | InvariantBroken) or not isinstance(bug, Exception):
-            self.fail(bug)
+            self._fail(bug)
         else:
             log.error("a call has failed for a reason that is a bug", exc_info=bug)
             self.bugs += 1

@@ -54,6 +54,7 @@ These threads never take the lock:
                       member
     log               writes log messages: 1 for each output, while messages are queued
     leadership        calls `on_leadership` of a node inside a program
+    supervisor        stops or restarts a node inside a program after an error
     grpcio            runs the event loop of the grpcio transport
 
 While the member is idle, *ticks*, *sorter*, *history* and *budget* do their work only once a second

@@ -7,13 +7,13 @@ before the files, since the state stays frozen meanwhile, and other members wait
 from __future__ import annotations
 
 import logging
-import threading
 import time
 from collections import deque
 from collections.abc import Callable, Generator
 from typing import Any, Final
 
 from raftkv.common.system import clock, timed_waits
+from raftkv.common.system.threads import new_thread
 from raftkv.core.replica.comparison import TICK, Comparison, HashJob, HashReply, HashRequest
 from raftkv.core.replica.inputs import LocalQuery, ReplicaCaller
 from raftkv.core.replica.replica import Replica
@@ -42,14 +42,12 @@ class ChecksThread:
         replica: Replica,
         storage: LogStorage,
         config: NodeConfig,
-        fail: Callable[[BaseException], None],
     ) -> None:
         self._server = server
         self._headroom = replica.snapshots.headroom
         self._host = server.host
         self._storage = storage
         self._file_interval = config.file_check_interval
-        self._fail = fail
         self.comparison = Comparison(replica, config.state_check_interval, self, log.warning, clock.now())
         self._sender = HashSender(config.peer_timeout, self._replied)
         self._hashes: deque[_Steps] = deque()
@@ -63,7 +61,7 @@ class ChecksThread:
         self._wants_alarm = False
         self._is_closed = False
         self._wake = timed_waits.event()
-        self._thread = threading.Thread(target=self._run, name="checks", daemon=True)
+        self._thread = new_thread("checks", self._run)
 
     def start(self) -> None:
         self._thread.start()
@@ -115,33 +113,30 @@ class ChecksThread:
 
     def _run(self) -> None:
         tick_at = 0.0
-        try:
-            while not self._is_closed:
-                self._wake.clear()
-                began = time.monotonic()
-                jobs = self._hashes or self._file_checks
-                if began >= tick_at:
-                    tick_at = began + TICK
-                    if self._needs_tick(clock.now()):
-                        self._with_lock(self._tick)
-                    if self._wants_alarm:
-                        self._wants_alarm = False
-                        self._server.raise_corrupt_alarm()
-                elif jobs:
-                    # Measure a hash in CPU time, since it waits for no disk. If the wait for a busy CPU counted as
-                    # work, the state would stay frozen many times as long, while the log grows.
-                    timer = time.thread_time if jobs is self._hashes else time.monotonic
-                    began = timer()
-                    if next(jobs[0], _FINISHED) is _FINISHED:
-                        jobs.popleft()
-                    must_hurry = jobs is self._hashes and self._headroom.must_hurry
-                    time.sleep(0 if must_hurry else pause_after(timer() - began))
-                elif not self._wake.wait(tick_at - began):
-                    self.scheduling_delays.add(max(time.monotonic() - tick_at, 0.0))
-            for steps in [*self._file_checks]:
-                steps.close()
-        except BaseException as error:
-            self._fail(error)
+        while not self._is_closed:
+            self._wake.clear()
+            began = time.monotonic()
+            jobs = self._hashes or self._file_checks
+            if began >= tick_at:
+                tick_at = began + TICK
+                if self._needs_tick(clock.now()):
+                    self._with_lock(self._tick)
+                if self._wants_alarm:
+                    self._wants_alarm = False
+                    self._server.raise_corrupt_alarm()
+            elif jobs:
+                # Measure a hash in CPU time, since it waits for no disk. If the wait for a busy CPU counted as
+                # work, the state would stay frozen many times as long, while the log grows.
+                timer = time.thread_time if jobs is self._hashes else time.monotonic
+                began = timer()
+                if next(jobs[0], _FINISHED) is _FINISHED:
+                    jobs.popleft()
+                must_hurry = jobs is self._hashes and self._headroom.must_hurry
+                time.sleep(0 if must_hurry else pause_after(timer() - began))
+            elif not self._wake.wait(tick_at - began):
+                self.scheduling_delays.add(max(time.monotonic() - tick_at, 0.0))
+        for steps in [*self._file_checks]:
+            steps.close()
 
     def _needs_tick(self, now: float) -> bool:
         """Whether a tick is worth the round of the replica that it takes."""

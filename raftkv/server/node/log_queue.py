@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
 from raftkv.common.system import timed_waits
+from raftkv.common.system.threads import new_thread
 
 Line = TypeVar("Line")
 
@@ -59,7 +60,7 @@ class LogQueue(Generic[Line]):
             self._progress_at = time.monotonic()
             self._is_writing = True
         try:
-            threading.Thread(target=self._write_all, name="log", daemon=True).start()
+            new_thread("log", self._write_all).start()
         except RuntimeError:  # the process can't start threads, and this line may be the one that says so
             self._write_all()
         self._wait(_PUT_S)

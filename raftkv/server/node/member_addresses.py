@@ -6,13 +6,13 @@ from which it would have to get the entries that name this leader. So the node a
 
 from __future__ import annotations
 
-import threading
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
 from raftkv.client.errors import NotApplied
+from raftkv.common.system.threads import new_thread
 from raftkv.core.replica.replica import ReplicaStatus
 from raftkv.server.peers.bootstrap.drivers.joining import RemotePeers
 from raftkv.server.peers.membership import Membership
@@ -53,7 +53,7 @@ class MemberAddresses:
         if time.monotonic() >= self._not_before:
             self._not_before = time.monotonic() + _PAUSE_S
             with suppress(RuntimeError):  # the system can't start another thread
-                threading.Thread(target=self._ask, name="addresses", daemon=True).start()
+                new_thread("addresses", self._ask).start()
 
     def describe(self) -> bytes:
         status = status_for_peers(self._membership(), self._status())

@@ -18,6 +18,7 @@ from raftkv.common.protocol.addresses import canonical
 from raftkv.common.protocol.networks import Network, parse_ip
 from raftkv.common.rpc.sockets import connecting
 from raftkv.common.system import clock
+from raftkv.common.system.threads import new_thread
 from raftkv.core.replica.replica import ReplicaStatus
 from raftkv.server.node.member_addresses import MemberAddresses
 from raftkv.server.peers.membership import Membership
@@ -98,7 +99,7 @@ class MemberHosts:
             thread, began = self._lookups[name]
             if thread.is_alive() or now < began + interval:
                 return
-        thread = threading.Thread(target=self._look_up, args=(name,), name="resolve", daemon=True)
+        thread = new_thread("resolve", self._look_up, name)
         self._lookups[name] = thread, now
         with suppress(RuntimeError):  # the system can't start another thread
             thread.start()

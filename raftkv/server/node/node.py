@@ -7,7 +7,9 @@ Shared state outside the replica has locks of its own, or is changed by single a
 threads.
 
 An exception in any thread stops the whole node (`fail`), unless a call or a connection has caused it. Without one of
-its threads, or after a failed write to the disk, the node's responses could be wrong.
+its threads, or after a failed write to the disk, the node's responses could be wrong. Threads inherit `fail` from
+their creator (system/threads.py), so a method that the program's own thread calls needs `failures_to` if it may create
+one, as any round of the replica may.
 """
 
 from __future__ import annotations
@@ -27,6 +29,7 @@ from raftkv.common.rpc.sockets.connecting import connect_from
 from raftkv.common.rpc.sockets.listening import ServerSockets
 from raftkv.common.rpc.tls.server import ServerTls
 from raftkv.common.system import clock, timed_waits
+from raftkv.common.system.threads import Fail, failures_to
 from raftkv.core.raft.stalls import WarningNote
 from raftkv.core.raft.types import Configuration
 from raftkv.core.replica.inputs import Input, LocalQuery, Wake
@@ -72,8 +75,6 @@ from raftkv.server.waiting import BlockingCaller
 
 log = logging.getLogger("raftkv")
 
-Fail = Callable[[BaseException], None]
-
 STOP_GRACE: Final = 1.0
 """When the node stops, calls in flight have this many seconds to succeed."""
 
@@ -107,24 +108,23 @@ class NodeRuntime:
         self._fail = fail
         self._nonce = os.urandom(16)
         self._file_system = storage.file_system()
-        self.lock: ReplicaLock[Input] = ReplicaLock(clock.now, fail)
-        hooks = DeferredHooks()
-        self.state = recover(storage, progress, hooks.for_machine(), warn)
-        self._build_replica()
-        if mode.is_new:
-            self._replica.raft.expect_no_leader(clock.now())
-        self._build_host(mode, tls)
-        self._build_server(mode, sockets, tls and tls.with_members(self._member_addresses))
-        self._build_apis(page_checks)
-        self._build_monitor()
-        self._build_rounds(hooks)
-        self._parts = self._list_parts()
+        with failures_to(self._fail):
+            self.lock: ReplicaLock[Input] = ReplicaLock(clock.now, fail)
+            hooks = DeferredHooks()
+            self.state = recover(storage, progress, hooks.for_machine(), warn)
+            self._build_replica()
+            if mode.is_new:
+                self._replica.raft.expect_no_leader(clock.now())
+            self._build_host(mode, tls)
+            self._build_server(mode, sockets, tls and tls.with_members(self._member_addresses))
+            self._build_apis(page_checks)
+            self._build_monitor()
+            self._build_rounds(hooks)
+            self._parts = self._list_parts()
 
     def _build_replica(self) -> None:
         storage = self._storage
-        self._snapshot_thread = SnapshotThread(
-            storage, self.lock.submit, self._fail, must_hurry=lambda: self._sizer.must_hurry()
-        )
+        self._snapshot_thread = SnapshotThread(storage, self.lock.submit, must_hurry=lambda: self._sizer.must_hurry())
         self._replica: Replica = Replica(
             configuration=Configuration(frozenset(storage.identity.members), addresses=storage.identity.members),
             me=storage.identity.member_id,
@@ -187,7 +187,7 @@ class NodeRuntime:
         headroom = self._replica.snapshots.headroom
         incoming = IncomingSnapshot(partial(storage.begin_snapshot, at_disks_pace=True))
         self._receiver = SnapshotReceiver(host, incoming, log.info, self._replica.snapshots, mode.can_restart)
-        self._snapshots = SnapshotSenders(host, config.peer_timeout, log.info, self._fail)
+        self._snapshots = SnapshotSenders(host, config.peer_timeout, log.info)
         self._sizer: Sizer = Sizer(config, storage, self._replica, host, self._receiver, self._file_system)
         limits = service_limits(config, memory_limit())
         self._strangers = Strangers(
@@ -220,7 +220,7 @@ class NodeRuntime:
         config = self._config
         storage = self._storage
         listener = self.listener
-        self._checks: ChecksThread = ChecksThread(self.server, self._replica, storage, config, self._fail)
+        self._checks: ChecksThread = ChecksThread(self.server, self._replica, storage, config)
         self._peer_calls = PeerCalls(
             self.host,
             self.server,
@@ -240,7 +240,7 @@ class NodeRuntime:
             page_checks,
         )
         self._peers.announce = self.apis.announce
-        self._directory = DirectoryMonitor(storage, self.lock.delegate, self._fail)
+        self._directory = DirectoryMonitor(storage, self.lock.delegate)
 
     def _build_monitor(self) -> None:
         self._monitor: Monitor = Monitor(
@@ -325,22 +325,26 @@ class NodeRuntime:
                 "runs on a Python whose timeouts follow the wall clock, so elections and expiry stop if that clock is "
                 "set back: use a Python with the module ctypes, or one that was built with sem_clockwait"
             )
-        self._sizer.start(self.server.ticker, self._peer_calls)
-        self._snapshot_thread.start()
-        if self._replica.raft.configuration.voters == {self.host.member_id}:
-            # The only voter elects itself in its first round. A request before that would be forwarded to the node's
-            # advertised address, where it need not listen: launchers of etcd change only the port at which it listens.
-            self.lock.submit(Wake())
-        self._member_hosts.tick()  # before the first call, which may come from a member's host
-        self.apis.start()
-        self.lock.start()
-        self.server.start()
-        self.server.profiles.introduce([*self.host.membership.addresses.values(), *self._founding.mode.others])
-        self._founding.start()
-        ticker = self.server.ticker
-        Ticks(self._parts, ticker, self._storage, self._disk, self._replica, self.listener, self.lock.delegate).start()
-        self._checks.start()
-        self._directory.start()
+        with failures_to(self._fail):
+            self._sizer.start(self.server.ticker, self._peer_calls)
+            self._snapshot_thread.start()
+            if self._replica.raft.configuration.voters == {self.host.member_id}:
+                # The only voter elects itself in its first round. A request before that would be forwarded to the
+                # node's advertised address, where it need not listen: launchers of etcd change only the port at which
+                # it listens.
+                self.lock.submit(Wake())
+            self._member_hosts.tick()  # before the first call, which may come from a member's host
+            self.apis.start()
+            self.lock.start()
+            self.server.start()
+            self.server.profiles.introduce([*self.host.membership.addresses.values(), *self._founding.mode.others])
+            self._founding.start()
+            ticker = self.server.ticker
+            Ticks(
+                self._parts, ticker, self._storage, self._disk, self._replica, self.listener, self.lock.delegate
+            ).start()
+            self._checks.start()
+            self._directory.start()
 
     def await_vote(self) -> None:
         start_and_stop.await_vote(self._replica.raft, self._config, self.server, self._founding)
@@ -350,7 +354,8 @@ class NodeRuntime:
         self._peer_calls.is_stopping = True
 
     def hand_over(self) -> bool:
-        return start_and_stop.hand_over(self._replica.raft, self._config, self._peers, self.lock.submit)
+        with failures_to(self._fail):
+            return start_and_stop.hand_over(self._replica.raft, self._config, self._peers, self.lock.submit)
 
     def responds(self, seconds: float) -> bool:
         """Whether all threads that read connections respond, and the replica responds to a query. Takes at most

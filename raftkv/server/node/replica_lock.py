@@ -24,6 +24,7 @@ from collections.abc import Callable
 from typing import Final, Generic, Protocol, TypeVar
 
 from raftkv.common.system import timed_waits
+from raftkv.common.system.threads import new_thread
 
 Input = TypeVar("Input")
 
@@ -78,7 +79,7 @@ class ReplicaLock(Generic[Input]):
         self._stopping = False
         self.is_timer_only = False
         """Whether all other threads leave their inputs to the timer, as in `delegate`. Written by the holder."""
-        self._timer = threading.Thread(target=self._run_timer, name="timer", daemon=True)
+        self._timer = new_thread("timer", self._run_timer)
 
     def attach(self, worker: InputProcessor[Input]) -> None:
         """Let this worker process the inputs. Call this before the first input."""

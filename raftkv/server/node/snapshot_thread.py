@@ -9,13 +9,13 @@ lock that another thread held at the fork would stay locked there.)
 
 from __future__ import annotations
 
-import threading
 import time
 from collections.abc import Callable, Generator
 from queue import SimpleQueue
 from typing import Final, TypeVar
 
 from raftkv.common.system import timed_waits
+from raftkv.common.system.threads import new_thread
 from raftkv.core.replica.saving import Save, SnapshotFailed, SnapshotSaved, write_snapshot
 from raftkv.core.storage.interface import LogStorage
 
@@ -40,23 +40,21 @@ class SnapshotThread:
         self,
         storage: LogStorage,
         submit: Callable[[SnapshotSaved | SnapshotFailed], None],
-        fail: Callable[[BaseException], None],
         sleep: Callable[[float], object] | None = None,
         must_hurry: Callable[[], bool] = bool,
     ) -> None:
-        """`submit` gets the result of a save. `fail` gets an exception that has to stop the node. `must_hurry` says
-        whether memory or disk space is so short that no job may pause."""
+        """`submit` gets the result of a save. `must_hurry` says whether memory or disk space is so short that no job
+        may pause."""
         self._must_hurry = must_hurry
         self._storage = storage
         self._submit = submit
-        self._fail = fail
         self._stopped = timed_waits.event()
         self._sleep = sleep or self._stopped.wait
         self._unfinished: Save | None = None
         """The most recently requested save; None once it has ended. While it `is_urgent`, the jobs that are queued
         ahead of it also run without pauses."""
         self._jobs: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
-        self._thread = threading.Thread(target=self._run, name="snapshot", daemon=True)
+        self._thread = new_thread("snapshot", self._run)
 
     def start(self) -> None:
         self._thread.start()
@@ -75,12 +73,9 @@ class SnapshotThread:
         self._jobs.put(self._remove_leftovers)
 
     def _run(self) -> None:
-        try:
-            while (job := self._jobs.get()) is not None and not self._stopped.is_set():
-                job()
-                del job  # it holds a frozen state, which would stay in memory until the next job
-        except BaseException as error:
-            self._fail(error)
+        while (job := self._jobs.get()) is not None and not self._stopped.is_set():
+            job()
+            del job  # it holds a frozen state, which would stay in memory until the next job
 
     def _write(self, save: Save) -> None:
         def give_up() -> None:

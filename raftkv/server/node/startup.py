@@ -20,6 +20,7 @@ from raftkv.common.rpc.sockets.listening import ServerSockets
 from raftkv.common.rpc.tls.server import ServerTls
 from raftkv.common.system.packages import refuse_fallbacks
 from raftkv.common.system.sockets import raise_descriptor_limit
+from raftkv.common.system.threads import Fail
 from raftkv.core.storage import Storage
 from raftkv.core.storage.data_directory import DataDirectory, check_owner, moved, read_identity
 from raftkv.core.storage.disk import Disk
@@ -30,7 +31,7 @@ from raftkv.core.storage.superseded import mark_superseded, refuse_superseded
 from raftkv.server.api.listener import new_sockets
 from raftkv.server.config import NodeConfig
 from raftkv.server.node.apis import PageChecks
-from raftkv.server.node.node import Fail, NodeRuntime
+from raftkv.server.node.node import NodeRuntime
 from raftkv.server.node.ports import plan_ports
 from raftkv.server.node.settings import listener_limits
 from raftkv.server.node.sizing.memory import memory_limit

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from raftkv.common.system import clock
+from raftkv.common.system.threads import new_thread
 from raftkv.core.replica.inputs import Input, Paused
 from raftkv.core.replica.replica import Replica
 from raftkv.core.storage.interface import LogStorage
@@ -27,7 +27,7 @@ class Ticks:
     delegate: Callable[[Input], None]
 
     def start(self) -> None:
-        threading.Thread(target=self._run, name="ticks", daemon=True).start()
+        new_thread("ticks", self._run).start()
 
     def _run(self) -> None:
         due_at = clock.now() + TICK_S

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import threading
 import time
 from collections.abc import Callable
 from functools import partial
@@ -16,6 +15,7 @@ from raftkv.common.protocol.revisions import to_etcd
 from raftkv.common.rpc.errors import RpcError
 from raftkv.common.rpc.transports import OpenedStream
 from raftkv.common.system import clock
+from raftkv.common.system.threads import new_thread
 from raftkv.core.replica.inputs import FollowerWaits, LocalQuery, Served
 from raftkv.core.state.etcd.requests import is_corrupt
 from raftkv.core.state.machine import StateMachine
@@ -71,7 +71,7 @@ def _repeat(name: str, work: Callable[[], None], pause: Callable[[], bool]) -> N
         while pause():
             work()
 
-    threading.Thread(target=run, name=name, daemon=True).start()
+    new_thread(name, run).start()
 
 
 class Server:

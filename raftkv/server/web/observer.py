@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import os
-import threading
 from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -21,6 +20,7 @@ from raftkv.common.rpc import StatusCode
 from raftkv.common.rpc.errors import RpcError
 from raftkv.common.system import timed_waits
 from raftkv.common.system.clock import now as read_clock
+from raftkv.common.system.threads import new_thread
 from raftkv.server.web.moment import ATTENTION_S, Moment, ObservedEvent, ObservedLog, ObservedMember, Traffic
 from raftkv.wire.raft_pb2 import StatusReply, StatusRequest, ViewRequest
 
@@ -106,7 +106,7 @@ class Observer:
                 self._follow_members()
                 for known in self._known.values():
                     known.is_settled = False
-                threading.Thread(target=self._observe, name="observer", daemon=True).start()
+                new_thread("observer", self._observe).start()
                 self._is_running = True  # set last, so that the next call retries if no thread can start
             self._changed.wait_for(lambda: all(known.is_settled for known in self._known.values()), timeout)
             return self._show(after if run == self._run else 0, since)

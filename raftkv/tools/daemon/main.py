@@ -38,6 +38,7 @@ from raftkv.common.rpc.sockets.listening import CannotListen
 from raftkv.common.system import shell, timed_waits
 from raftkv.common.system.packages import refuse_fallbacks
 from raftkv.common.system.sockets import raise_descriptor_limit
+from raftkv.common.system.threads import HANDLER, new_thread
 from raftkv.core.raft.log import InvariantBroken
 from raftkv.core.storage.data_directory import files_of, read_identity
 from raftkv.core.storage.disk import OS_DISK
@@ -163,9 +164,9 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
     node_log = program.json_log(arguments.id) if config.log_format == "json" else TextLog(arguments.id)
     if [*program.log_outputs] == [sys.stderr] and is_journal():
         node_log.use_journal()
-    signals = _StopSignals()
     fail: Callable[[BaseException], NoReturn] = partial(_fail, node_log, program.owns_process)
-    threading.excepthook = lambda args: fail(args.exc_value or SystemExit(f"{args.thread} died"))
+    HANDLER.set(fail)  # for the program's own threads, such as the one that waits for signals
+    signals = _StopSignals()
     try:
         raise_descriptor_limit()
         OS_DISK.reserve_descriptors(_SPARE_DESCRIPTORS)
@@ -399,7 +400,7 @@ class _StopSignals:
             # Under nohup, SIGHUP stays ignored.
             if signal.Signals(number).name != "SIGHUP" or signal.getsignal(number) != signal.SIG_IGN:
                 signal.signal(number, lambda *_: None)
-        threading.Thread(target=self._watch, name="signals", daemon=True).start()
+        new_thread("signals", self._watch).start()
 
     def _watch(self) -> None:
         self._reader.recv(1)
@@ -422,7 +423,7 @@ def _explaining_search(start: Start, node_log: TextLog, log_level: str) -> Itera
             node_log.note(text)
 
     if sys.stderr.isatty() or log_level == "debug":
-        threading.Thread(target=explain, name="search", daemon=True).start()
+        new_thread("search", explain).start()
     try:
         yield
     finally:

@@ -8,10 +8,11 @@ from __future__ import annotations
 import logging
 import os
 import socket
-import threading
 import time
 from collections.abc import Callable, Mapping
 from typing import Final
+
+from raftkv.common.system.threads import new_thread
 
 log = logging.getLogger("raftkv")
 
@@ -42,7 +43,7 @@ class ServiceManager:
         """Call `responds` regularly from now on, and send a sign of life each time it returns True. Its argument is a
         timeout in seconds."""
         if self._limit and self._address:
-            threading.Thread(target=self._watch, args=(responds,), name="watchdog", daemon=True).start()
+            new_thread("watchdog", self._watch, responds).start()
 
     def _watch(self, responds: Callable[[float], bool]) -> None:
         interval = self._limit / 3  # a check and a pause then take two thirds of the limit at most

@@ -9,7 +9,6 @@ from __future__ import annotations
 import json
 import logging
 import sys
-import threading
 import time
 from collections.abc import Sequence
 from datetime import datetime, timezone
@@ -17,6 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from raftkv.common.protocol.endpoints import parse_endpoints
+from raftkv.common.system.threads import new_thread
 from raftkv.server.node.node import NodeRuntime
 from raftkv.tools.console.arguments import WrongUsage
 from raftkv.tools.daemon.node_log import JsonLog, Output
@@ -98,4 +98,4 @@ def announce(client_urls: str, node: NodeRuntime) -> None:
             how = "securely" if endpoint.has_tls else "insecurely; this is strongly discouraged!"
             log.info("serving client traffic %s", how, extra={"fields": {"address": endpoint.address}})
 
-    threading.Thread(target=wait, name="ready", daemon=True).start()
+    new_thread("ready", wait).start()

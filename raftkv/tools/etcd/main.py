@@ -7,7 +7,6 @@ import logging
 import os
 import signal
 import sys
-import threading
 import time
 from collections.abc import Sequence
 from contextlib import suppress
@@ -16,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from raftkv.common.protocol.addresses import AddressError, canonical
+from raftkv.common.system.threads import new_thread
 from raftkv.core.storage.data_directory import DataDirectory, read_identity
 from raftkv.core.storage.disk import disk_errors
 from raftkv.core.storage.interface import Identity, StorageError
@@ -189,7 +189,7 @@ def _check_address(known: Identity, flags: Flags, peers: Sequence[Peer], directo
 
 def _started(flags: Flags, node: NodeRuntime) -> None:
     announce(",".join(settings.client_urls(flags)), node)
-    threading.Thread(target=_stop_once_removed, args=(node,), name="removal", daemon=True).start()
+    new_thread("removal", _stop_once_removed, node).start()
 
 
 def _stop_once_removed(node: NodeRuntime) -> None:

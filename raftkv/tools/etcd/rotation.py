@@ -14,6 +14,7 @@ from io import FileIO
 from pathlib import Path
 from typing import NamedTuple
 
+from raftkv.common.system.threads import new_thread
 from raftkv.tools.console.arguments import WrongUsage
 
 
@@ -88,7 +89,7 @@ class RotatingFile:
     def _prune_later(self) -> None:
         """Delete and compress old files on another thread. Compressing takes seconds, which would delay the log."""
         if self._rotation is not None:
-            threading.Thread(target=self._prune, args=(self._rotation,), name="log-rotation", daemon=True).start()
+            new_thread("log-rotation", self._prune, self._rotation).start()
 
     def _prune(self, rotation: Rotation) -> None:
         stem, suffix = re.escape(self._path.stem), re.escape(self._path.suffix)

@@ -10,7 +10,6 @@ from __future__ import annotations
 import logging
 import socket
 import ssl
-import threading
 import time
 from collections import defaultdict
 from collections.abc import Sequence
@@ -38,6 +37,7 @@ from raftkv.common.rpc.tls.recent_clients import RecentClients
 from raftkv.common.rpc.tls.secure_socket import SecureSocket, peer_host
 from raftkv.common.rpc.tls.trust import Peer, Trust
 from raftkv.common.system import timed_waits
+from raftkv.common.system.threads import new_thread
 
 _HANDSHAKE: Final = b"\x16"
 """The first byte that a TLS client sends."""
@@ -196,7 +196,7 @@ class ServerTls:
 
     def start(self) -> None:
         """Check the files for changes from now on, in a thread of its own, since a disk may hang."""
-        threading.Thread(target=self._follow_files, name="tls", daemon=True).start()
+        new_thread("tls", self._follow_files).start()
 
     def stop(self) -> None:
         self._stopping.set()

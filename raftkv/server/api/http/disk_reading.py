@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Final
 
 from raftkv.common.system import timed_waits
+from raftkv.common.system.threads import new_thread
 from raftkv.server.api.http.exposition import Metric
 
 _WAIT_S: Final = 0.5
@@ -31,7 +32,7 @@ class DiskReading:
             if self._is_done.is_set():
                 is_done = timed_waits.event()
                 with suppress(RuntimeError):  # the system can't start another thread
-                    threading.Thread(target=self._update, args=(is_done,), name="metrics", daemon=True).start()
+                    new_thread("metrics", self._update, is_done).start()
                     self._is_done = is_done
                     self._wait_until = time.monotonic() + _WAIT_S
             self._is_done.wait(max(self._wait_until - time.monotonic(), 0.0))

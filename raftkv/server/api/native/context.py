@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 import time
 from collections import Counter, deque
 from collections.abc import Callable
@@ -10,6 +9,7 @@ from typing import Protocol
 
 from raftkv.common.rpc import StatusCode
 from raftkv.common.system import timed_waits
+from raftkv.common.system.threads import new_thread
 from raftkv.server.services.host import RunInBackground
 from raftkv.server.services.server import Server
 
@@ -45,7 +45,7 @@ class ClientContext:
         self._waiting_for_budget: deque[Callable[[], None]] = deque()
         self._stopping = timed_waits.event()
         # This needs a thread of its own, since the one that holds the replica's lock may be blocked by a hanging disk.
-        self._thread = threading.Thread(target=self._end_expired_calls, name="deadline-reaper", daemon=True)
+        self._thread = new_thread("deadline-reaper", self._end_expired_calls)
 
     def start(self) -> None:
         self._thread.start()

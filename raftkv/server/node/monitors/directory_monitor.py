@@ -8,12 +8,12 @@ The check reads no contents and writes nothing. It has a thread of its own, sinc
 from __future__ import annotations
 
 import logging
-import threading
 from collections.abc import Callable
 from typing import Final
 
 from raftkv.common.protocol.shortages import DIRECTORY_DELETED, DIRECTORY_DELETED_ADVICE
 from raftkv.common.system import timed_waits
+from raftkv.common.system.threads import new_thread
 from raftkv.core.replica.inputs import DirectoryLost, Input, Wake
 from raftkv.core.storage.interface import DirectoryMoved, LogStorage
 
@@ -26,34 +26,28 @@ class DirectoryMonitor:
     """Acts only on what two checks in a row have found. So it lets `rm -r` finish, which would fail if the node made
     its files again, and it tolerates a mount or a symbolic link that is renewed."""
 
-    def __init__(
-        self, storage: LogStorage, delegate: Callable[[Input], None], fail: Callable[[BaseException], None]
-    ) -> None:
+    def __init__(self, storage: LogStorage, delegate: Callable[[Input], None]) -> None:
         self._storage = storage
         self._delegate = delegate
-        self._fail = fail
         self._had_moved = False
         self._had_lost_files = False
         self._stopped = timed_waits.event()
 
     def start(self) -> None:
-        threading.Thread(target=self._run, name="directory", daemon=True).start()
+        new_thread("directory", self._run).start()
 
     def close(self) -> None:
         """End the checks, without waiting for one that may hang."""
         self._stopped.set()
 
     def _run(self) -> None:
-        try:
-            while not self._stopped.wait(_INTERVAL_S):
-                if self._storage.is_deleted():
-                    # The node keeps running, since its memory may be the last copy of the data.
-                    self._delegate(DirectoryLost())
-                    log.critical("%s; %s", DIRECTORY_DELETED, DIRECTORY_DELETED_ADVICE)
-                    return
-                self._check()
-        except BaseException as error:
-            self._fail(error)
+        while not self._stopped.wait(_INTERVAL_S):
+            if self._storage.is_deleted():
+                # The node keeps running, since its memory may be the last copy of the data.
+                self._delegate(DirectoryLost())
+                log.critical("%s; %s", DIRECTORY_DELETED, DIRECTORY_DELETED_ADVICE)
+                return
+            self._check()
 
     def _check(self) -> None:
         try:

@@ -17,6 +17,7 @@ from typing import Final
 from raftkv.common.protocol.addresses import is_numeric
 from raftkv.common.rpc.sockets.listening import show_host
 from raftkv.common.system import clock
+from raftkv.common.system.threads import new_thread
 from raftkv.core.raft.core import Raft
 from raftkv.core.raft.reachability import is_leader_unreachable
 from raftkv.server.peers.wait_log import WaitLog
@@ -53,7 +54,7 @@ class OwnName:
             self._look_up_at = now + _LOOKUP_INTERVAL_S
         elif now >= self._look_up_at and not (self._lookup and self._lookup.is_alive()):
             self._look_up_at = now + _LOOKUP_INTERVAL_S
-            self._lookup = threading.Thread(target=self._look_up, name="resolve", daemon=True)
+            self._lookup = new_thread("resolve", self._look_up)
             with suppress(RuntimeError):  # the system can't start another thread
                 self._lookup.start()
         self._log.update(self._problem, now)

@@ -10,6 +10,7 @@ import threading
 from typing import Final
 
 from raftkv.common.system import clock, timed_waits
+from raftkv.common.system.threads import new_thread
 from raftkv.core.replica.inputs import Housekeeping, LocalQuery
 from raftkv.core.replica.replica import Replica
 from raftkv.core.storage.interface import FileSystem, LogStorage
@@ -55,7 +56,7 @@ class Sizer:
     def start(self, ticker: Ticker, peer_calls: PeerCalls) -> None:
         """Measure at each tick, and let `peer_calls` report the budget to the leader."""
         is_measured = timed_waits.event()
-        threading.Thread(target=self._run, args=[ticker, peer_calls, is_measured], name="budget", daemon=True).start()
+        new_thread("budget", self._run, ticker, peer_calls, is_measured).start()
         is_measured.wait(_FIRST_MEASUREMENT_S)
 
     def must_hurry(self) -> bool:

@@ -24,6 +24,7 @@ from raftkv.common.rpc import StatusCode
 from raftkv.common.rpc.errors import RpcError
 from raftkv.common.rpc.transports import TimedStream, stream_type
 from raftkv.common.system import timed_waits
+from raftkv.common.system.threads import new_thread
 from raftkv.core.raft.messages import InstallSnapshot, InstallSnapshotReply
 from raftkv.core.raft.types import SnapshotMeta
 from raftkv.core.storage.interface import SnapshotReader, StorageError
@@ -74,19 +75,11 @@ class _TransferFailed(Exception):
 
 
 class SnapshotSenders:
-    def __init__(
-        self,
-        host: SenderHost,
-        timeout: float,
-        note: Callable[[str], None],
-        fail: Callable[[BaseException], None],
-    ) -> None:
-        """`timeout`: seconds that a member may be silent in other calls. `note` gets lines for the log, `fail` an
-        exception that has to stop the node."""
+    def __init__(self, host: SenderHost, timeout: float, note: Callable[[str], None]) -> None:
+        """`timeout`: seconds that a member may be silent in other calls. `note` gets lines for the log."""
         self._host = host
         self._timeout = timeout
         self._note = note
-        self._fail = fail
         self._lock = threading.Lock()  # guards the rest
         self._in_progress: dict[int, _Transfer] = {}
         """Peer id -> transfer."""
@@ -118,7 +111,7 @@ class SnapshotSenders:
                 timeout = self._timeouts.setdefault(peer, SilenceTimeout(_SYNC_TIMEOUTS * self._timeout))
                 transfer = _Transfer(self._host, message, address, reader, timeout)
                 try:
-                    threading.Thread(target=self._run, args=(transfer,), name=f"transfer-{peer}", daemon=True).start()
+                    new_thread(f"transfer-{peer}", self._run, transfer).start()
                     self._in_progress[peer] = transfer  # safe after the start: the thread needs the lock to remove it
                 except RuntimeError as error:  # the system cannot start another thread
                     self._note(f"the snapshot for {transfer.name} has not arrived: {error}")
@@ -152,33 +145,30 @@ class SnapshotSenders:
         response = None
         again_at = 0.0
         try:
-            try:
-                self._note(f"sends {name} a snapshot up to entry {transfer.last_index} ({transfer.size:,} bytes)")
-                response = transfer.run()
-                if response.success:
-                    outcome = f"the log up to entry {response.match_index}"
-                else:
-                    outcome = f"refused the snapshot: term {response.term} has begun"
-                self._note(f"{name} has {outcome}")
-            except (_TransferFailed, StorageError, MalformedMessage, DecodeError, ValueError) as error:
-                if not self._closed:
-                    self._note(f"the snapshot for {name} has not arrived: {error}")
-                if isinstance(error, _TransferFailed) and transfer.is_refused:
-                    again_at = self._host.now() + _PAUSE_AFTER_REFUSAL
-            finally:
-                transfer.close()
-                with self._lock:
-                    self.sent_bytes[peer] += transfer.sent_bytes
-                    del self._in_progress[peer]
-                    if not transfer.is_lost:
-                        self._excused.add(peer)
-                    self._refused_until[peer, transfer.address] = again_at
-            if response is not None:
-                self._host.submit(response)
-            if response is None or transfer.is_outdated:
-                self._host.unreachable(peer)
-        except BaseException as bug:
-            self._fail(bug)
+            self._note(f"sends {name} a snapshot up to entry {transfer.last_index} ({transfer.size:,} bytes)")
+            response = transfer.run()
+            if response.success:
+                outcome = f"the log up to entry {response.match_index}"
+            else:
+                outcome = f"refused the snapshot: term {response.term} has begun"
+            self._note(f"{name} has {outcome}")
+        except (_TransferFailed, StorageError, MalformedMessage, DecodeError, ValueError) as error:
+            if not self._closed:
+                self._note(f"the snapshot for {name} has not arrived: {error}")
+            if isinstance(error, _TransferFailed) and transfer.is_refused:
+                again_at = self._host.now() + _PAUSE_AFTER_REFUSAL
+        finally:
+            transfer.close()
+            with self._lock:
+                self.sent_bytes[peer] += transfer.sent_bytes
+                del self._in_progress[peer]
+                if not transfer.is_lost:
+                    self._excused.add(peer)
+                self._refused_until[peer, transfer.address] = again_at
+        if response is not None:
+            self._host.submit(response)
+        if response is None or transfer.is_outdated:
+            self._host.unreachable(peer)
 
 
 class _Transfer:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from functools import partial
 from itertools import islice
 from operator import attrgetter
@@ -16,6 +16,7 @@ from raftkv.common.protocol.key_ranges import prefix_bounds, prefix_range, quote
 from raftkv.common.protocol.operations import NO_SPACE_TEXT, Result, Status
 from raftkv.common.protocol.shortages import RESTART_FIX, describe_shortage, former_limit_fix, is_overfull, shortage_fix
 from raftkv.common.rpc.errors import RpcError
+from raftkv.common.system.threads import new_pool
 from raftkv.common.system.units import show_bytes
 from raftkv.core.state.auth.rights import Rights
 from raftkv.core.state.key_index import SortedKeys
@@ -84,7 +85,7 @@ class Space:
         self._read_locally = read_locally
         self._proposer = proposer
         self._machine = proposer.host.state
-        self._scanner = ThreadPoolExecutor(1, "usage")
+        self._scanner = new_pool("usage", 1)
         self._free_scans = BoundedSemaphore(_MAX_SCANS)
         self._refusals = {prefix: refused for prefix, _, _, refused in self._limits()}
         self._logged: dict[bytes, tuple[int, int]] = {}

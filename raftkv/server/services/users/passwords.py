@@ -17,7 +17,6 @@ import re
 import threading
 from base64 import b64decode
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from typing import Final, TypeVar
@@ -25,6 +24,7 @@ from typing import Final, TypeVar
 from raftkv.common.rpc.errors import RpcError
 from raftkv.common.system import timed_waits
 from raftkv.common.system.packages import falls_back
+from raftkv.common.system.threads import new_pool
 from raftkv.server.services.failures import INTERNAL, INVALID_HASH, NO_BCRYPT, PASSWORD_TOO_LONG, TOO_MANY_REQUESTS
 
 if not falls_back("bcrypt"):
@@ -50,7 +50,7 @@ class Passwords:
     def __init__(self, cost: int) -> None:
         """Each further unit of `cost` doubles the time of a hash."""
         self._cost = cost
-        self._threads = ThreadPoolExecutor(max(1, (os.cpu_count() or 1) // 2), "passwords")
+        self._threads = new_pool("passwords", max(1, (os.cpu_count() or 1) // 2))
         # This starts the first thread now. If the system can't start another one later, this one does the work.
         self._threads.submit(int)
         self._capacity = threading.BoundedSemaphore(_MAX_WAITING)

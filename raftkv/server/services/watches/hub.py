@@ -13,7 +13,6 @@ position in the history, no changes. The watchers that are behind take turns (`_
 from __future__ import annotations
 
 import logging
-import threading
 import time
 from bisect import bisect_left
 from collections import deque
@@ -22,6 +21,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from raftkv.common.system import timed_waits
+from raftkv.common.system.threads import new_thread
 from raftkv.core.state.history import Change, Columns
 from raftkv.core.state.machine import StateMachine
 from raftkv.core.state.record import mod_revision_of
@@ -135,7 +135,7 @@ class EventHub:
         self._served = 0
         """How many watchers have got the same changes as another one in the last round."""
         self._is_recorded = False
-        self._thread = threading.Thread(target=self._run, name="watches", daemon=True)
+        self._thread = new_thread("watches", self._run)
 
     def start(self) -> None:
         self._thread.start()

@@ -8,6 +8,7 @@ import pytest
 
 from raftkv.common.rpc import loop as loop_module
 from raftkv.common.rpc.loop import Loop
+from raftkv.common.system.threads import failures_to
 from tests.support.processes import wait_until
 
 
@@ -22,7 +23,8 @@ def may_work():
 def loop(may_work, monkeypatch):
     monkeypatch.setattr(loop_module, "_BLOCKED_S", 0.0)
     failures = []
-    loop = Loop("own", may_work.wait, failures.append)
+    with failures_to(failures.append):
+        loop = Loop("own", may_work.wait)
     loop.start()
     yield loop
     may_work.set()
@@ -92,3 +94,21 @@ def test_alarm_that_the_work_raises_needs_no_further_event(loop):
     loop.alarm = called.set
     loop.submit(lambda: loop.after_work.append(loop.raise_alarm))
     assert called.wait(60)
+
+
+def test_run_does_the_work_itself_if_the_loop_fails_first():
+    has_failed = threading.Event()
+    done = []
+
+    def fail(_):
+        has_failed.set()
+        wait_until(lambda: loop._submitted, "the work is submitted to the failed loop")
+
+    with failures_to(fail):
+        loop = Loop("failing", lambda: 1 / 0)
+    loop.start()
+    loop.wake()
+    assert has_failed.wait(60)
+    loop.run(lambda: done.append(threading.current_thread()))
+    loop.stop()
+    assert done == [threading.current_thread()]

@@ -17,6 +17,7 @@ from raftkv.common.rpc.call import Call
 from raftkv.common.rpc.connection import RpcMethod
 from raftkv.common.rpc.frames import END_STREAM, frame
 from raftkv.common.rpc.loop import Loop
+from raftkv.common.system.threads import failures_to
 from tests.support.bare_rpc import HUGE, Bare, Serving, message, serving
 from tests.support.processes import wait_until
 
@@ -24,7 +25,8 @@ from tests.support.processes import wait_until
 @contextmanager
 def second_loop(rpc: Serving, max_connections: int | None = None) -> Iterator[Loop]:
     """A loop that reads connections whose first call is of the method Slow."""
-    loop = Loop("second", lambda: None, rpc.bugs.append, max_connections=max_connections)
+    with failures_to(rpc.bugs.append):
+        loop = Loop("second", lambda: None, max_connections=max_connections)
     find = rpc.server.find
     rpc.server.find = lambda path: RpcMethod(Named, loop) if path == "/Test/Slow" else find(path)
     loop.start()
@@ -178,7 +180,8 @@ def test_busy_connections_are_read_in_turns_with_work_in_between(monkeypatch: py
     monkeypatch.setattr("raftkv.common.rpc.loop._LONGEST_READING_S", 0.0)
     counts: list[int] = []
     bugs: list[BaseException] = []
-    loop = Loop("test", lambda: counts.append(len(read)), bugs.append)
+    with failures_to(bugs.append):
+        loop = Loop("test", lambda: counts.append(len(read)))
     loop.start()
     slow = [Slow(read) for _ in range(3)]
     loop.submit(lambda: [loop.watch(one) for one in slow] and None)

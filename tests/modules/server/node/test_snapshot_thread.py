@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from raftkv.common.system.threads import failures_to
 from raftkv.core.replica.saving import Save, SnapshotFailed, SnapshotSaved
 from raftkv.core.state.machine import StateMachine
 from raftkv.core.state.snapshot_format import decode, meta_of
@@ -34,7 +35,8 @@ class Bench:
         self.results: SimpleQueue[SnapshotSaved | SnapshotFailed] = SimpleQueue()
         self.errors: SimpleQueue[BaseException] = SimpleQueue()
         self.rests: list[float] = []
-        self.thread = SnapshotThread(self.storage, self.results.put, self.errors.put, self.rests.append)
+        with failures_to(self.errors.put):
+            self.thread = SnapshotThread(self.storage, self.results.put, self.rests.append)
 
     def result(self) -> SnapshotSaved | SnapshotFailed:
         return self.results.get(timeout=10)
@@ -152,7 +154,7 @@ def test_stop_ends_the_current_save() -> None:
         assert stopping.wait(10)
 
     results: SimpleQueue[SnapshotSaved | SnapshotFailed] = SimpleQueue()
-    thread = SnapshotThread(MemoryStorage(), results.put, lambda error: None, rest)
+    thread = SnapshotThread(MemoryStorage(), results.put, rest)
     thread.start()
     thread.save(save_of(10_000))
     assert begun.wait(10)
@@ -167,7 +169,7 @@ def test_stop_ends_the_current_save() -> None:
 
 def test_stop_does_not_wait_for_a_pause() -> None:
     results: SimpleQueue[SnapshotSaved | SnapshotFailed] = SimpleQueue()
-    thread = SnapshotThread(MemoryStorage(), results.put, lambda error: None)
+    thread = SnapshotThread(MemoryStorage(), results.put)
     rests: SimpleQueue[float] = SimpleQueue()
 
     def rest(seconds: float) -> None:

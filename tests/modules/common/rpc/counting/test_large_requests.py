@@ -10,6 +10,7 @@ from raftkv.common.rpc.counting.limits import LargeRequestLimiter, Loan, Ticket
 from raftkv.common.rpc.messages import HEAD_BYTES
 from raftkv.common.rpc.server import RpcServer
 from raftkv.common.rpc.sockets.listening import ServerSockets
+from raftkv.common.system.threads import failures_to
 from tests.support.processes import wait_until
 
 
@@ -97,9 +98,8 @@ def test_streams_whose_receivers_hold_requests_of_mixed_sizes_all_finish():
     method = lambda _: RpcMethod(Holding, server.default_loop)  # noqa: E731
     sockets = ServerSockets()
     address = f"127.0.0.1:{sockets.listen('127.0.0.1:0')}"
-    server = RpcServer(
-        sockets, method, bugs.append, bugs.append, 8 << 20, 100, 100, run_queued=lambda: None, limiter=limiter
-    )
+    with failures_to(bugs.append):
+        server = RpcServer(sockets, method, bugs.append, 8 << 20, 100, 100, run_queued=lambda: None, limiter=limiter)
     server.start()
     sizes = [[choose([0, 9, 30_000, 65_531, 65_532, 70_000, 400_000]) for _ in range(30)] for _ in range(10)]
     try:

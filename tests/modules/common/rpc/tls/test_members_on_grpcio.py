@@ -42,7 +42,7 @@ class Site:
         method = RpcMethod(lambda call: self.heard.put(call.is_member) or DISCARD)
         sockets = GrpcioSockets(1 << 20, self.tls.clients)
         self.address = f"127.0.0.1:{sockets.listen('127.0.0.1:0')}"
-        server = GrpcioServer(sockets, lambda _: method, print, print, 1 << 20, 10, 10, self.tls)
+        server = GrpcioServer(sockets, lambda _: method, print, 1 << 20, 10, 10, self.tls)
         server.start()
         self._stack.callback(server.close)
 

@@ -89,7 +89,7 @@ class Site:
     def serve_on_grpcio(self):
         sockets = GrpcioSockets(1 << 20, self.tls.clients)
         address = f"127.0.0.1:{sockets.listen('127.0.0.1:0')}"
-        server = GrpcioServer(sockets, lambda _: RpcMethod(Echo), print, print, 1 << 20, 10, 10, self.tls)
+        server = GrpcioServer(sockets, lambda _: RpcMethod(Echo), print, 1 << 20, 10, 10, self.tls)
         server.start()
         self.stack.callback(server.close)
         return address

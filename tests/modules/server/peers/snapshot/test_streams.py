@@ -20,6 +20,7 @@ import pytest
 
 from raftkv.common.rpc import frames, headers
 from raftkv.common.rpc.stream import Stream
+from raftkv.common.system.threads import failures_to
 from raftkv.core.raft.messages import InstallSnapshot, InstallSnapshotReply
 from raftkv.core.raft.types import HardState, LogPosition, SnapshotMeta
 from raftkv.core.replica.inputs import SnapshotReceived
@@ -60,7 +61,7 @@ class Leader:
         self.storage = MemoryStorage()
         self.storage.persist(HardState(1), [], 0)
         self.storage.install_snapshot(SNAPSHOT, file_with(self.storage, data))
-        self.senders = SnapshotSenders(self, 5.0, self.notes.append, self.bugs.append)
+        self.senders = SnapshotSenders(self, 5.0, self.notes.append)
 
     def open_snapshot(self, meta: SnapshotMeta) -> SnapshotReader | None:
         return self.storage.open_snapshot() if meta == self.storage.snapshot else None
@@ -86,7 +87,8 @@ class Leader:
         return gate
 
     def send(self, peer: int = 1) -> None:
-        self.senders.send(InstallSnapshot(2, peer, self.term, SNAPSHOT), self.membership.addresses[peer])
+        with failures_to(self.bugs.append):
+            self.senders.send(InstallSnapshot(2, peer, self.term, SNAPSHOT), self.membership.addresses[peer])
 
     def wait(self) -> None:
         """Until a transfer has ended."""

@@ -21,6 +21,7 @@ from raftkv.common.rpc.connection import RpcMethod
 from raftkv.common.rpc.server import RpcServer
 from raftkv.common.rpc.sockets.listening import ServerSockets
 from raftkv.common.system import clock
+from raftkv.common.system.threads import failures_to
 from raftkv.core.raft.messages import AppendEntries, AppendEntriesReply, Reply, RequestVote, RequestVoteReply
 from raftkv.server.peers.membership import Membership
 from raftkv.server.peers.transport import control_stream
@@ -192,9 +193,8 @@ def test_first_call_reaches_a_restarted_peer(bench: Bench) -> None:
     bench.wait_for_failures(1)
     sockets = ServerSockets()
     sockets.listen(bench.address)
-    server = RpcServer(
-        sockets, lambda _: RpcMethod(OtherProcess), bench.bugs.append, bench.bugs.append, 1 << 20, 1000, 1000
-    )
+    with failures_to(bench.bugs.append):
+        server = RpcServer(sockets, lambda _: RpcMethod(OtherProcess), bench.bugs.append, 1 << 20, 1000, 1000)
     server.start()
     bench.ahead = 2.0
     bench.send_until_served()
