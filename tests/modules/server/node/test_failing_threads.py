@@ -19,6 +19,10 @@ def raise_bug(*_):
     raise BUG
 
 
+def report_another_member():
+    raise Misplaced("is not the member that the cluster has at its address")
+
+
 def break_watches(node):
     node.server.watches.run_round = raise_bug
     node.server.watches._wake.set()
@@ -85,10 +89,24 @@ def test_node_stops_even_if_the_system_refuses_further_threads(tmp_path, monkeyp
 
 
 def test_exception_during_a_restart_stops_the_node(tmp_path, monkeypatch):
-    def report_another_member():
-        raise Misplaced("is not the member that the cluster has at its address")
-
     node = RaftNode(1, free_addresses(1), tmp_path)
     monkeypatch.setattr(embedded, "locate", raise_bug)
     node._node.listener.run_in_background(report_another_member)
+    assert_stops(node)
+
+
+def test_threads_of_a_restarted_node_stop_it_too(tmp_path):
+    node = RaftNode(1, free_addresses(1), tmp_path)
+    first = node._node
+    first.listener.run_in_background(report_another_member)
+    wait_until(lambda: node._node is not first and node.is_leader, "the node has restarted")
+    node.client().set("k", "v")
+    FAULTS["stream of a pool"](node._node)
+    assert_stops(node)
+
+
+@pytest.mark.parametrize("thread", ["clients", "stream of a loop"])
+def test_node_on_grpcio_stops_too(tmp_path, thread):
+    node = RaftNode(1, free_addresses(1), tmp_path, {"TRANSPORT": "grpcio"})
+    FAULTS[thread](node._node)
     assert_stops(node)
