@@ -37,7 +37,7 @@ def test_random(n):
 @pytest.fixture
 def output(tmp_path):
     """Of pytest, with this project's settings."""
-    files = {"raft/test_a": "def test_core(): ...", "test_b": MARKED, "test_c": RANDOM}
+    files = {"modules/core/raft/test_a": "def test_core(): ...", "test_b": MARKED, "test_c": RANDOM}
     (tmp_path / "tests/modules/core/raft").mkdir(parents=True)
     for name, source in files.items():
         (tmp_path / f"tests/{name}.py").write_text(source)
@@ -77,6 +77,7 @@ def test_hypothesis_repeats_its_examples_in_ci_unless_it_gets_another_seed(outpu
 
 def test_each_folder_has_quick_tests_unless_all_of_them_need_other_programs():
     done = run([sys.executable, "-m", "pytest", "--collect-only", "-q", "--tier=quick"], ROOT, 250)
-    folders = {path.relative_to(ROOT).parts[1] for path in ROOT.glob("tests/*/**/test_*.py")} - {"support"}
-    without_quick_tests = folders - {*re.findall(r"^tests/(\w+)/", done.stdout, re.M)}
+    paths = [path.relative_to(ROOT).as_posix() for path in ROOT.glob("tests/*/**/test_*.py")]
+    folder = re.compile(r"^tests/(?:modules/(?:core/|common/|server/)?|repository/)?(\w+)/", re.M)
+    without_quick_tests = {*folder.findall("\n".join(paths))} - {"support", "modules", *folder.findall(done.stdout)}
     assert without_quick_tests == {"browser", "grpc_interop", "hosts", "manual", "network", "vm", "windows"}

@@ -21,7 +21,7 @@ REPLACEMENTS = {
 }
 QUEUES = {f"queue.{name}" for name in ("SimpleQueue", "Queue", "LifoQueue", "PriorityQueue")}
 NOT_OF_THREADING = {
-    ("shell/commands/locks.py", "lock.acquire"),  # a lock of the cluster
+    ("tools/shell/commands/locks.py", "lock.acquire"),  # a lock of the cluster
     ("client/coordination/holds/locks.py", "self._twin.acquire"),
     ("client/coordination/holds/semaphores.py", "self._twin.acquire"),
     ("client/pipeline/futures.py", "Future.result"),  # its condition is from timed_waits.py
@@ -88,7 +88,7 @@ def test_no_timed_wait_follows_the_wall_clock():
     found = []
     for path in sorted(PACKAGE.rglob("*.py")):
         module = path.relative_to(PACKAGE).as_posix()
-        if module != "system/timed_waits.py" and not module.startswith("wire/"):
+        if module != "common/system/timed_waits.py" and not module.startswith("wire/"):
             found += bypasses(path.read_text("utf-8"), module)
     advice = (
         "On some builds of Python, these waits stall when the wall clock is set back. Import `timed_waits` from "

@@ -20,7 +20,7 @@ from typing import Final, Protocol
 
 from raftkv.common.rpc import StatusCode, frames, headers, messages
 from raftkv.common.rpc.channel import Channel
-from raftkv.common.rpc.counting.limits import TOO_MUCH, LargeRequestLimiter, Limits, Loan, Ticket
+from raftkv.common.rpc.counting.limits import TOO_MUCH, LargeRequestLimiter, Limits, Loan, RequestTicket
 from raftkv.common.rpc.errors import RpcError, no_effect
 from raftkv.common.rpc.http2 import Http2, Http2Stream
 from raftkv.common.rpc.loop import Loop
@@ -233,7 +233,7 @@ class Call(Http2Stream):
         self._low_window = self._window_size // 2
         """The window is extended when it has shrunk to this size."""
         self._loan: Loan | None = None
-        self.ticket: Ticket | None = None
+        self.ticket: RequestTicket | None = None
         """The place of the arriving request at the `LargeRequestLimiter`. Its bytes are not counted in `part`."""
         self._is_paused = False
         """The arriving request is not admitted yet, so the window is not extended."""
@@ -595,7 +595,7 @@ class Call(Http2Stream):
         connection = self._connection
         limiter = connection.limits.limiter
         assert limiter is not None
-        ticket = Ticket(size, limiter.window, False, self._let_arrive)
+        ticket = RequestTicket(size, limiter.window, False, self._let_arrive)
         with connection.lock:
             has_entered = not self.is_over and limiter.enter(ticket)
             if has_entered:

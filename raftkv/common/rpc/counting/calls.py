@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from raftkv.common.rpc import StatusCode
 from raftkv.common.rpc.call import AnyCall, at_end, fail_call
 from raftkv.common.rpc.counting.address_limit import AddressLimit
-from raftkv.common.rpc.counting.limits import SMALL_REQUEST_BYTES, TOO_MUCH, LargeRequestLimiter, Ticket
+from raftkv.common.rpc.counting.limits import SMALL_REQUEST_BYTES, TOO_MUCH, LargeRequestLimiter, RequestTicket
 from raftkv.common.rpc.counting.reserve import UserReserve
 from raftkv.common.rpc.errors import RpcError, no_effect
 from raftkv.common.rpc.sockets.accounts import Account
@@ -207,7 +207,7 @@ class Calls:
 
 def _process_when_admitted(limiter: LargeRequestLimiter, handler: Handler, data: bytes, call: AnyCall) -> None:
     """Process a request when the limiter admits it. Its ticket is returned at the end of the call."""
-    ticket = Ticket(len(data), len(data), True, partial(handler, data, call))
+    ticket = RequestTicket(len(data), len(data), True, partial(handler, data, call))
     if not limiter.enter(ticket):
         fail_call(call, no_effect(StatusCode.RESOURCE_EXHAUSTED, TOO_MUCH, _LATER))
         return

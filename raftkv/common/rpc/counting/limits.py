@@ -66,7 +66,7 @@ class Arriving:
             self._client_bytes += size * (target.is_limited - source.is_limited)
 
 
-class Ticket:
+class RequestTicket:
     """A request's place at the `LargeRequestLimiter`."""
 
     __slots__ = ("buffered", "is_admitted_at_once", "is_complete", "size", "start")
@@ -126,7 +126,7 @@ class LargeRequestLimiter:
         """The waiting bytes of the kind that is closer to its limit, and that limit."""
         return max(self._arriving.waiting_bytes, self._complete.waiting_bytes), self.queue_limit()
 
-    def enter(self, ticket: Ticket) -> bool:
+    def enter(self, ticket: RequestTicket) -> bool:
         """Admit the request, or let it wait. Returns False if it is refused; otherwise `leave` has to follow."""
         turns = self._complete if ticket.is_complete else self._arriving
         queue_limit = self.queue_limit()
@@ -141,7 +141,7 @@ class LargeRequestLimiter:
                 return False
         return True
 
-    def leave(self, ticket: Ticket) -> None:
+    def leave(self, ticket: RequestTicket) -> None:
         """Return the ticket, and admit the requests that fit now. Doing this again has no effect."""
         queue_limit = self.queue_limit()
         admitted = []
@@ -178,7 +178,7 @@ class LargeRequestLimiter:
             self._unlent += loan.size
             loan.size = 0
 
-    def _fits(self, ticket: Ticket, queue_limit: int) -> bool:
+    def _fits(self, ticket: RequestTicket, queue_limit: int) -> bool:
         complete = self._complete
         if ticket.is_complete:
             return len(complete.admitted) < _ALWAYS_ADMITTED or complete.bytes + ticket.size <= self.limit
@@ -192,15 +192,15 @@ class _Turns:
     """The tickets of one kind."""
 
     def __init__(self) -> None:
-        self.admitted: set[Ticket] = set()
-        self.waiting: dict[Ticket, None] = {}
+        self.admitted: set[RequestTicket] = set()
+        self.waiting: dict[RequestTicket, None] = {}
         self.bytes = self.waiting_bytes = 0
 
-    def admit(self, ticket: Ticket) -> None:
+    def admit(self, ticket: RequestTicket) -> None:
         self.admitted.add(ticket)
         self.bytes += ticket.size
 
-    def remove(self, ticket: Ticket) -> None:
+    def remove(self, ticket: RequestTicket) -> None:
         if ticket in self.admitted:
             self.admitted.remove(ticket)
             self.bytes -= ticket.size

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple, Protocol
 import h11
 
 from raftkv.common.rpc.connection import ServerConnection
-from raftkv.common.rpc.counting.limits import TOO_MUCH, LargeRequestLimiter, Ticket
+from raftkv.common.rpc.counting.limits import TOO_MUCH, LargeRequestLimiter, RequestTicket
 from raftkv.common.rpc.sockets.accounts import Account
 from raftkv.common.rpc.sockets.sources import Source
 
@@ -158,7 +158,7 @@ class Http1Connection:
         self._response: Response | None = None
         self._at_end: list[Callable[[], None]] = []
         self._limiter = connection.limits.limiter
-        self._ticket: Ticket | None = None
+        self._ticket: RequestTicket | None = None
         """The latest request's place at the limiter."""
         self._is_paused = False
         self._is_half_closed = False
@@ -270,7 +270,7 @@ class Http1Connection:
     def _take_ticket(self, limiter: LargeRequestLimiter, size: int) -> bool:
         """Queue a large request at the limiter, and pause the connection until it is admitted. Returns False if it is
         refused."""
-        ticket = Ticket(min(size, self._max_body_bytes), min(size, _PAUSED_BYTES), False, self._resume)
+        ticket = RequestTicket(min(size, self._max_body_bytes), min(size, _PAUSED_BYTES), False, self._resume)
         with self._lock:
             if self._http.our_state is h11.ERROR:
                 return False  # the client has disconnected
@@ -289,7 +289,7 @@ class Http1Connection:
                 self._is_paused = False
                 self.connection.set_paused(False)
 
-    def _release(self, ticket: Ticket | None) -> None:
+    def _release(self, ticket: RequestTicket | None) -> None:
         if self._limiter is not None and ticket is not None:
             self._limiter.leave(ticket)
 

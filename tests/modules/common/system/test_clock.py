@@ -10,6 +10,9 @@ from raftkv.common.system import clock
 from raftkv.common.system.clock import MAX_SLEW, lease_clock
 from raftkv.core.raft.types import Config
 from raftkv.core.state.deadlines.clock import Clock
+from tests.support.long_tests import quick_test
+
+pytestmark = quick_test
 
 CHRONY = 1 / 12
 """Its default `maxslewrate`."""

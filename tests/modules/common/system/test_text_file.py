@@ -7,6 +7,9 @@ import pytest
 
 from raftkv.common.system import text_file
 from raftkv.common.system.text_file import NotText, first_line, has_foreign_bytes, read_lines
+from tests.support.long_tests import quick_test
+
+pytestmark = quick_test
 
 LINES = ["SET k é", "", "GET k"]
 

@@ -3,6 +3,9 @@
 import pytest
 
 from raftkv.common.system.units import parse_bytes, parse_seconds, show_seconds
+from tests.support.long_tests import quick_test
+
+pytestmark = quick_test
 
 
 @pytest.mark.parametrize(

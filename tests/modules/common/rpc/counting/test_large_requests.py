@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import grpc
 
 from raftkv.common.rpc.connection import RpcMethod
-from raftkv.common.rpc.counting.limits import LargeRequestLimiter, Loan, Ticket
+from raftkv.common.rpc.counting.limits import LargeRequestLimiter, Loan, RequestTicket
 from raftkv.common.rpc.messages import HEAD_BYTES
 from raftkv.common.rpc.server import RpcServer
 from raftkv.common.rpc.sockets.listening import ServerSockets
@@ -20,7 +20,7 @@ class Bench:
         self.started = []
 
     def enter(self, name, size, is_complete=False):
-        ticket = Ticket(size, size if is_complete else 10, is_complete, lambda: self.started.append(name))
+        ticket = RequestTicket(size, size if is_complete else 10, is_complete, lambda: self.started.append(name))
         if not self.limiter.enter(ticket):
             return None
         self.started += [name] * ticket.is_admitted_at_once
