@@ -9,6 +9,8 @@ from raftkv.common.protocol.operations import OPERATIONS
 from raftkv.core.raft.types import Entry, EntryKind
 from raftkv.core.state.machine import StateMachine
 
+ERRORS = "FAILED", "NO_SPACE"
+
 
 def table():
     return {
@@ -22,7 +24,7 @@ def outcomes(entries):
     for index, (kind, payload) in enumerate(entries, 1):
         results = machine.apply(Entry(index, 1, EntryKind(kind), bytes.fromhex(payload), 100 * index))
         # The details of an error are advice for a person. No member stores them, and releases have reworded them.
-        results = [replace(each, response=None) if each.status.name == "FAILED" else each for each in results]
+        results = [replace(each, response=None) if each.status.name in ERRORS else each for each in results]
         state = sorted(machine.copy_records().items()), sorted((id, each.ttl) for id, each in machine.leases.items())
         yield f"{results} {machine.revision} {machine.state_bytes} {hashlib.sha256(repr(state).encode()).hexdigest()}"
 
