@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Runs tests with the compiled form of the package, which releases have (setup.py). Arguments go to pytest.
 #
-#   scripts/test_compiled.sh                     those of the compiled modules and whole nodes, and simulated clusters
-#   scripts/test_compiled.sh tests/modules/core/raft          some
+#   scripts/test_compiled.sh                           those of the compiled modules, whole nodes and simulated clusters
+#   scripts/test_compiled.sh tests/modules/core/raft   some
 #
 # It compiles a copy of the repository, without optimization. That takes a minute or two.
 
@@ -26,9 +26,8 @@ rm -r raftkv
 mv built/raftkv raftkv
 ln -s "$root"/{.venv,.venv-clients,.git} . # the tests with etcd and with earlier releases need the last two
 export PYTHONPATH=$copy # otherwise forked nodes would import the plain package of .venv
-[ $# -gt 0 ] || set -- -n 2 --dist worksteal tests/modules/core/raft tests/modules/server/peers tests/modules/core/replica tests/modules/core/state tests/modules/core/storage tests/modules/common/rpc \
-    tests/modules/common/protocol tests/modules/server/node tests/modules/server/api tests/modules/server/services tests/etcd tests/modules/client tests/modules/tools/daemon/test_main.py \
-    tests/processes
+[ $# -gt 0 ] || set -- -n 2 --dist worksteal tests/modules/{core,common,client} \
+    tests/modules/server/{peers,node,api,services} tests/modules/tools/daemon/test_main.py tests/{etcd,processes}
 .venv/bin/python -m pytest -p no:cacheprovider -rsfE "$@"
 # The simulator replaces the clocks and threads of the node and the client, so it needs their plain form.
 grep -rlE '_(client|node)__mypyc' --include='*.so' raftkv | xargs rm
