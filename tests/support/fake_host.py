@@ -179,6 +179,8 @@ class FakeHost:
         else:
             self.peer_calls.deliver(RequestVoteReply(1, message.sender, 1, True, call=message.call))
 
+    serving_term = 0
+
     def confirm(self, confirmed):
         return False
 

@@ -101,6 +101,11 @@ class MemberHost:
         raft = self._replica.raft
         return raft.leader_id == raft.id and not self._disk.is_hung
 
+    @property
+    def serving_term(self) -> int:
+        quorum = self._replica.raft.read_quorum
+        return 0 if quorum is None else quorum.term
+
     def leads(self, term: int) -> bool:
         return self._replica.leads(term) and not self._disk.is_hung
 

@@ -98,6 +98,10 @@ class Host(Protocol):
     def run_queued(self) -> None:
         """Process the inputs that this event loop has passed to `enqueue`."""
 
+    @property
+    def serving_term(self) -> int:
+        """The term in which this member leads and has committed an entry; 0: there is none."""
+
     def confirm(self, confirmed: Callable[[int], None]) -> bool:
         """Let a quorum confirm this leader for a read that has arrived. An event loop then calls `confirmed` with the
         term for `Query.confirmed_in`. False: this is needless or not possible, and `confirmed` is not called."""
@@ -106,8 +110,9 @@ class Host(Protocol):
         """This member's response to a leader that asks for a confirmation."""
 
     def read_under_lease(self, keys: Sequence[bytes], *, confirmed_in: int = 0) -> Found | None:
-        """Read without the replica's lock, under the leader's lease or after `confirm`. None: this is not possible now,
-        so submit a `Query`."""
+        """Read without the replica's lock, under the leader's lease. None: this is not possible now, so submit a
+        `Query`. With `confirmed_in`, a `serving_term`, no lease is needed, but the result may be used only once
+        `confirm` has reported that term for this read."""
 
     def read_with_revision(self, key: bytes, *, confirmed_in: int = 0) -> tuple[bytes | None, int] | None:
         """Like `read_under_lease`, for one key. Returns its record, and the revision at which the key had that

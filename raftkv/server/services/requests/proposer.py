@@ -66,8 +66,7 @@ _ASK_AGAIN: Final = object()
 
 class Shortcut(Protocol[T_co]):
     def __call__(self, keys: Sequence[bytes], *, confirmed_in: int = 0) -> T_co | None:
-        """Read without the replica's lock, under the leader's lease or after a confirmation (`Query.confirmed_in`).
-        Returns None if this is not possible now."""
+        """Read without the replica's lock, as in `Host.read_under_lease`. Returns None if this is not possible now."""
 
 
 class Link(Protocol):
@@ -168,7 +167,11 @@ class Proposer:
         if shortcut is not None and (result := shortcut(keys)) is not None:
             return result
         waiter = wait()  # now, so that the read counts towards its limits while it waits for the confirmation
-        if not self.host.confirm(partial(self._read_confirmed, read, waiter, keys, deadlines, shortcut)):
+        # Read now, and respond after the confirmation. Then the read does not see a write that its client has sent
+        # after it, as under the lease. Any state between its arrival and its response is linearizable.
+        term = 0 if shortcut is None else self.host.serving_term
+        early = shortcut(keys, confirmed_in=term) if shortcut is not None and term else None
+        if not self.host.confirm(partial(self._read_confirmed, read, waiter, keys, deadlines, shortcut, early, term)):
             self.host.enqueue(Query(read, waiter, keys, deadlines))
         return None
 
@@ -179,9 +182,14 @@ class Proposer:
         keys: Sequence[bytes],
         deadlines: Sequence[int],
         shortcut: Shortcut[Any] | None,
+        result: object,
+        read_in: int,
         term: int,
     ) -> None:
-        if term and shortcut is not None and (result := shortcut(keys, confirmed_in=term)) is not None:
+        """`result` is what `shortcut` has read in the term `read_in`, or None. `term` is the confirmed term, or 0."""
+        if result is None or term != read_in:
+            result = shortcut(keys, confirmed_in=term) if shortcut is not None and term else None
+        if result is not None:
             waiter.respond(Served(result))
         else:
             self.host.enqueue(Query(read, waiter, keys, deadlines, term))

@@ -260,6 +260,11 @@ class Service:
     def is_batching(self) -> bool:
         return self._is_batching
 
+    @property
+    def serving_term(self) -> int:
+        quorum = self._replica.raft.read_quorum
+        return 0 if quorum is None else quorum.term
+
     def confirm(self, confirmed: Callable[[int], None]) -> bool:
         return self._member.confirm(partial(self._read_confirmed, confirmed))
 

@@ -9,6 +9,7 @@ import grpc
 import pytest
 
 from raftkv import Client
+from raftkv.common.protocol.relay import HEADER
 from raftkv.core.raft.configuration import Remove
 from raftkv.core.replica.inputs import Applied, ConfigurationChange, NotLeader, Served
 from raftkv.server.peers import confirmer
@@ -180,15 +181,30 @@ def test_reads_wait_for_a_quorum_within_the_budget_and_in_order(members, leader,
     assert (order, budget.used) == ([*range(10)], 0)
 
 
-def test_follower_is_told_of_the_commits_during_the_confirmation_of_its_read_index(members, leader, client):
+def test_follower_is_sent_the_commit_of_its_read_index(members, leader, client):
     found = SimpleQueue()
-    with deaf(members, 2, 3):
-        members.nodes[2].server.proposer.read(lambda machine: machine.get(b"late"), None, found.put)
-        await_question(leader)
-        client.set("late", "v")
+    client.set("latest", "v")
+    members.nodes[2].server.proposer.read(lambda machine: machine.get(b"latest"), None, found.put)
     assert found.get(timeout=60) == b"v"
     progress = leader._replica.raft.role.progress[2]
     wait_until(lambda: progress.awaited_index >= leader.state.applied_index, "it need not wait for a heartbeat", 10)
+
+
+def test_read_does_not_see_the_write_that_its_client_sends_after_it(members, leader, client):
+    client.set("replaced", "old")
+    with deaf(members, 2, 3):  # they still get entries
+        value = client.get_async("replaced")
+        await_question(leader)
+        client.set("replaced", "new")
+        assert not value.done()
+    assert value.result() == b"old"
+
+
+def test_relayed_read_needs_no_round(members, leader):
+    request = wire.ServeClientRequest(request="GET k")
+    with confirmed(leader):
+        response = next(call(members, members.nodes[2], "/RaftNode/ServeClient", request, metadata=[(HEADER, "1")]))
+    assert wire.ServeClientReply.FromString(response).data == "v"
 
 
 def test_read_sees_the_pipelined_writes_that_have_returned(leader, client):

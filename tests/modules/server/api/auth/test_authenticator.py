@@ -385,6 +385,19 @@ def test_read_under_the_lease_shows_nothing_once_the_right_is_lost(node, keys):
     assert [len(reply.values) for reply in call.replies] == [len(keys), 0, 0]
 
 
+def test_read_shows_nothing_if_the_right_is_lost_before_its_confirmation(node):
+    waiting = []
+    node.host.serving_term = 1
+    node.host.confirm = lambda confirmed: waiting.append(confirmed) or True
+    node.host.read_under_lease = lambda keys, confirmed_in=0: node.machine.find_each(keys) if confirmed_in else None
+    call = node.call(STREAM, wire.ClientRequest(get=[b"a"]))
+    node.send(call, wire.ClientRequest(get=[b"a"]))
+    waiting[0](1)
+    node.change(WITHOUT_RIGHTS)
+    waiting[1](1)
+    assert [{*reply.found} for reply in call.replies] == [{FOUND}, {ASK_AGAIN}]
+
+
 def test_value_of_a_denied_key_is_not_read(node):
     """Its size could decide whether the other keys have to be asked for again."""
     node.machine.put(b"secret", b"value", 0, 2)

@@ -30,7 +30,7 @@ def leader_with(machine):
     """A host that responds to each read at once."""
     host = SimpleNamespace(is_leader=True, cluster_id=1, member_id=1, term=1, etcd_api_enabled=True, reads=[])
     host.state = machine
-    host.confirm = lambda confirmed: False
+    host.serving_term, host.confirm = 0, lambda confirmed: False
     host.enqueue = lambda item: host.reads.append(item) or item.caller.respond(Served(item.read(machine)))
     return host
 

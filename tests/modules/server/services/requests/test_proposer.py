@@ -27,6 +27,22 @@ def test_bug_in_a_read_fails_that_call_alone():
 
 
 @plain_only
+@pytest.mark.parametrize(("term", "expected"), [(3, "read in 3"), (4, "read in 4"), (0, None)])
+def test_result_of_a_read_counts_only_if_its_own_term_is_confirmed(term, expected):
+    waiting, queries, outcomes = [], [], []
+    host = SimpleNamespace(serving_term=3, confirm=lambda then: waiting.append(then) or True, enqueue=queries.append)
+
+    def shortcut(keys, confirmed_in=0):
+        return f"read in {confirmed_in}" if confirmed_in else None
+
+    waiter = SimpleNamespace(respond=outcomes.append)
+    assert Proposer(host, None, 10.0).linearize(len, lambda: waiter, (), (), shortcut) is None
+    assert outcomes == queries == []
+    waiting[0](term)
+    assert outcomes == ([Served(expected)] if expected else [])
+    assert [query.confirmed_in for query in queries] == ([] if expected else [0])
+
+
 def test_follower_reads_only_when_it_has_applied_the_read_index():
     queries, asked = [], []
     host = SimpleNamespace(is_leader=False, submit=queries.append, is_batching=lambda: True)
