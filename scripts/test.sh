@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Runs the tests. Arguments go to pytest, and its exit status is returned.
 #
-#   scripts/test.sh                              the quick tests
-#   scripts/test.sh tests/modules/core/raft -k lease          some, also slow ones; paths are relative to the repository's directory
-#   RAFTKV_LONG_TESTS=1 scripts/test.sh          all, in their long form
+#                                    scripts/test.sh                              the quick tests
+#   scripts/test.sh tests/modules/core/raft -k lease   some, also slow ones; paths begin at the repository
+#   RAFTKV_LONG_TESTS=1 scripts/test.sh                all, in their long form
 #
 # The first run makes .venv and installs the versions of constraints.txt; with UNPINNED=1, the newest versions.
 # `.venv/bin/pytest --help` lists pytest's arguments.

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs tests with Python for Windows, under Wine. The arguments after the version go to pytest.
 #
-#   scripts/test_windows.sh 3.14                            tests/windows, tests/modules/core/storage, and data moved from and to Linux
+#   scripts/test_windows.sh 3.14                            tests/windows, the storage, and data moved from and to Linux
 #   scripts/test_windows.sh 3.12 tests/windows -k backup    some tests
 #
 # It needs root and micromamba, on Debian for x86-64. The first run installs Wine with apt, and puts that Python and its

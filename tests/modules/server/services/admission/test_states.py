@@ -73,7 +73,7 @@ def test_member_that_hears_nobody_is_empty_after_its_start(monkeypatch):
 
 
 def test_empty_member_of_a_known_cluster_refuses_at_once(monkeypatch):
-    assert Member(replace(NEW, has_vote=False), monkeypatch).admission.state is State.EMPTY
+    assert Member(replace(NEW, has_vote=False), monkeypatch).serving_state.state is State.EMPTY
 
 
 @pytest.mark.parametrize("state", [State.DIVERGED, State.STOPPING])
