@@ -14,6 +14,9 @@ from raftkv.client.coordination.queues.jobs import AckJob, AsyncJob
 
 V = TypeVar("V")
 _NOT_AWAITED: Final = "the call of `{0}` has had no effect: with asyncio, write `await job.{0}()`"
+_HAS_FAILED: Final = (
+    "the call of `{0}` has failed, so the job stays in its queue. To finish it anyway, call `job.ack()`"
+)
 _NOT_ACKED: Final = (
     "no transaction has carried out `job.acking()`, so the job stays in its queue: a condition has chosen the other "
     "branch, or the transaction was not awaited or has failed. To finish the job anyway, call `job.ack()`"
@@ -25,6 +28,7 @@ class CheckedJob(AsyncJob[V]):
 
     _settling_call = ""
     """`release` or `fail`, once the program has called that method."""
+    _is_call_awaited = False
     _has_called_acking = False
 
     def acking(self) -> AckJob:
@@ -37,17 +41,22 @@ class CheckedJob(AsyncJob[V]):
 
     def fail(self, reason: str) -> Coroutine[Any, Any, None]:
         self._settling_call = "fail"
-        return super().fail(reason)
+        return self._fail(reason)
 
-    def _release(self, delay: Seconds, count_attempt: bool) -> Coroutine[Any, Any, None]:
-        return super().release(delay, count_attempt=count_attempt)
+    async def _release(self, delay: Seconds, count_attempt: bool) -> None:
+        self._is_call_awaited = True
+        await super().release(delay, count_attempt=count_attempt)
+
+    async def _fail(self, reason: str) -> None:
+        self._is_call_awaited = True
+        await super().fail(reason)
 
     def _why_unfinished(self) -> RuntimeError | None:
         """Return an error if the program has made a call that should have settled the job, but has not."""
         if self._is_settled:
             return None
         if self._settling_call:
-            return RuntimeError(_NOT_AWAITED.format(self._settling_call))
+            return RuntimeError((_HAS_FAILED if self._is_call_awaited else _NOT_AWAITED).format(self._settling_call))
         if self._has_called_acking and not self._ticket.is_ack_in_doubt:  # an unknown outcome has its own error
             return RuntimeError(_NOT_ACKED)
         return None
