@@ -156,7 +156,7 @@ def make_access(
     files = [_checked_path(name, path) for name, path in (("ca", ca), ("cert", cert), ("key", key))]
     has_tls = tls or any(files)
     if isinstance(password, os.PathLike):
-        password = Path(password).absolute()
+        password = _reusable_password(Path(password).absolute())
     given = {"ca": files[0], "cert": files[1], "key": files[2], "user": user, "password": password}
     connector = _make_tls(inherited, *files) if has_tls else None
     login = _checked_login(user, password)
@@ -220,10 +220,16 @@ def _checked_login(user: str | None, password: FilePath | None) -> tuple[str | N
         return user, lambda: text
     if isinstance(password, os.PathLike):
         path = Path(password)
-        text = _read_password(path)
-        return user, partial(_read_password, path) if path.is_file() else lambda: text  # a pipe can be read only once
+        _read_password(path)
+        return user, partial(_read_password, path)
     # The message does not show the value: it may be the password, only with a wrong type.
     raise WrongType(f"password must be str, or the Path of a file, not {type(password).__name__}")
+
+
+def _reusable_password(path: Path) -> Path | str:
+    """Return the path of a regular file, or else the password in it. A pipe can be read only once, but later logins and
+    the client's copies in other processes need the password too."""
+    return path if os.path.isfile(path) else _read_password(path)
 
 
 def _read_password(path: Path) -> str:

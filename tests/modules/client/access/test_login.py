@@ -238,5 +238,7 @@ def test_password_may_come_from_a_pipe():
     with open(reading, "rb"):
         with open(writing, "wb") as pipe:
             pipe.write(b"secret\n")
-        login = make_access(user="ann", password=Path(f"/dev/fd/{reading}")).login
-        assert [login.password(), login.password()] == ["secret", "secret"]
+        access = make_access(user="ann", password=Path(f"/dev/fd/{reading}"))
+        assert [access.login.password(), access.login.password()] == ["secret", "secret"]
+        assert access.successor().login.password() == "secret"  # as after a fork
+        assert access.arguments["password"] == "secret"  # for a pickle, and for the program of LOCK
