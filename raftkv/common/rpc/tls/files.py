@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import logging
 import re
 import ssl
@@ -11,6 +12,7 @@ from pathlib import Path
 from typing import Final, Generic, NamedTuple, TypeVar
 
 from raftkv.common.rpc.tls.der import Fields, is_self_issued, issuer_of, parse_pem, subject_of
+from raftkv.common.system.text_file import read_limited
 
 _ENCRYPTED: Final = re.compile(rb"^-----BEGIN ENCRYPTED PRIVATE KEY-----|^Proc-Type: 4,ENCRYPTED", re.MULTILINE)
 _HEADS: Final = {
@@ -22,7 +24,6 @@ _JOINT: Final = re.compile(rb"-----END [A-Z0-9 ]+-----[ \t]*-----BEGIN ")
 _KEY_MISMATCHES: Final = "KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED"
 """OpenSSL's reasons if a key is not the certificate's. The last two mean that even its algorithm differs."""
 _TOOLS: Final = {"certificate": "openssl x509", "private key": "openssl pkey"}
-_LARGEST_BYTES: Final = 16 << 20
 _STABLE: Final = 2
 """New files may be half written. So a failure to use them is logged only after this many attempts with the same
 files."""
@@ -135,13 +136,9 @@ def _check_order(file: PemFile) -> None:
 def read(file: PemFile) -> bytes:
     """Return the contents of a file. Raises TlsError."""
     try:
-        with file.path.open("rb") as opened:
-            data = opened.read(_LARGEST_BYTES + 1)
+        return read_limited(file.path)
     except OSError as error:
-        raise _unreadable(file, error) from None
-    if len(data) > _LARGEST_BYTES:
-        raise wrong(file, f"is larger than {_LARGEST_BYTES >> 20} MiB; name another file")
-    return data
+        raise (wrong(file, str(error.strerror)) if error.errno == errno.EFBIG else _unreadable(file, error)) from None
 
 
 def wrong(file: PemFile, text: str, kind: type[TlsError] = TlsError) -> TlsError:
