@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the tests. Arguments go to pytest, and its exit status is returned.
 #
-#                                    scripts/test.sh                              the quick tests
+#   scripts/test.sh                                    the quick tests
 #   scripts/test.sh tests/modules/core/raft -k lease   some, also slow ones; paths begin at the repository
 #   RAFTKV_LONG_TESTS=1 scripts/test.sh                all, in their long form
 #
