@@ -10,6 +10,7 @@ from raftkv.common.rpc.stream import Stream
 BUILTIN: Final = "builtin"
 GRPCIO: Final = "grpcio"
 TRANSPORTS: Final = BUILTIN, GRPCIO
+LoopStreamType = Callable[..., Stream]
 
 
 class OpenedStream(Protocol):
@@ -37,3 +38,8 @@ def stream_type(transport: str) -> Callable[..., TimedStream]:
     from raftkv.common.rpc.grpcio.stream import GrpcioStream  # here, because importing grpcio takes 0.1 s
 
     return GrpcioStream
+
+
+def loop_stream_type(transport: str) -> LoopStreamType | None:
+    """Like `stream_type`, for streams that an event loop reads (`Stream.hand_over`). grpcio has none."""
+    return Stream if transport == BUILTIN else None

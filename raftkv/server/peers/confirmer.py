@@ -18,7 +18,7 @@ from typing import Final
 
 from raftkv.common.rpc.channel import SentTogether
 from raftkv.common.rpc.loop import Loop
-from raftkv.common.rpc.transports import BUILTIN
+from raftkv.common.rpc.transports import loop_stream_type
 from raftkv.common.system import clock
 from raftkv.core.raft.member import Member
 from raftkv.core.raft.tracker.confirmation import Confirmation, ReadQuorum
@@ -50,7 +50,8 @@ class Confirmer:
         self._loop = loop
         self._timeout = timeout
         self._note_bug = note_bug
-        self._is_enabled = peers.membership.transport == BUILTIN  # no event loop can read the streams of grpcio
+        self._stream_type = loop_stream_type(peers.membership.transport)
+        """None if no streams may be opened: on grpcio, and after `close`."""
         self._inquirer: Inquirer[Confirmed] = Inquirer(raft, self._ask)
         self._arrived: deque[Confirmed] = deque()
         """The reads that the inquirer has not got yet."""
@@ -66,7 +67,7 @@ class Confirmer:
         the order of the reads. Returns False instead if the leader's lease is valid, or if it can't ask."""
         raft = self._raft
         lease = raft.lease
-        if raft.read_quorum is None or not self._is_enabled or (lease is not None and clock.now() < lease.until):
+        if raft.read_quorum is None or self._stream_type is None or (lease is not None and clock.now() < lease.until):
             return False
         self._arrived.append(confirmed)
         self._loop.raise_alarm()
@@ -79,7 +80,7 @@ class Confirmer:
 
     def close(self) -> None:
         """Close the streams, and continue the waiting reads without a confirmation. Call this before the loop stops."""
-        self._is_enabled = False
+        self._stream_type = None
         self._loop.raise_alarm()
 
     def _advance(self) -> None:
@@ -88,7 +89,7 @@ class Confirmer:
         inquirer = self._inquirer
         if arrived:
             self._unused_at = now + UNUSED_S
-        if now >= self._review_at or self._raft.read_quorum is not self._reviewed or not self._is_enabled:
+        if now >= self._review_at or self._raft.read_quorum is not self._reviewed or self._stream_type is None:
             self._review(now)
         refused: list[Confirmed] = []
         while arrived:
@@ -113,7 +114,8 @@ class Confirmer:
         self._reviewed = quorum = self._raft.read_quorum
         self._review_at = now + _REVIEW_S
         peers = self._peers.senders_in_use
-        is_needed = self._is_enabled and now < self._unused_at
+        stream_type = self._stream_type
+        is_needed = stream_type is not None and now < self._unused_at
         voters = quorum.voters if quorum is not None and is_needed else {}
         addresses = {peer: peers[peer].address for peer in voters if peer in peers}
         for peer, sender in [*self._senders.items()]:
@@ -122,9 +124,16 @@ class Confirmer:
             elif now >= sender.silent_since + self._timeout:
                 sender.close()
         for peer, address in addresses.items():
-            if peer not in self._senders and peers[peer].confirms_reads:
+            if stream_type is not None and peer not in self._senders and peers[peer].confirms_reads:
                 self._senders[peer] = ConfirmSender(
-                    peer, address, self._peers.membership, self._timeout, self._loop, self._replied, self._changed
+                    stream_type,
+                    peer,
+                    address,
+                    self._peers.membership,
+                    self._timeout,
+                    self._loop,
+                    self._replied,
+                    self._changed,
                 )
 
     def _ask(self, peer: int, number: int) -> None:

@@ -17,7 +17,7 @@ from google.protobuf.message import DecodeError
 from raftkv.common.rpc.call import AnyCall
 from raftkv.common.rpc.errors import RpcError
 from raftkv.common.rpc.loop import Loop
-from raftkv.common.rpc.stream import Stream
+from raftkv.common.rpc.transports import LoopStreamType
 from raftkv.core.raft.tracker.confirmation import Confirmation
 from raftkv.server.peers.membership import Membership
 from raftkv.wire import raft_pb2 as wire
@@ -32,6 +32,7 @@ class ConfirmSender:
 
     def __init__(
         self,
+        stream_type: LoopStreamType,
         peer: int,
         address: str,
         membership: Membership,
@@ -54,7 +55,7 @@ class ConfirmSender:
         """Set while the loop reads the stream."""
         self._is_handed_over = False
         self._is_closed = False
-        self._stream: Stream = Stream(
+        self._stream = stream_type(
             address, METHOD, self._admitted, self._ended, timeout, _MAX_REPLY_BYTES, timeout, membership.tls
         )
         first = wire.ConfirmRequest(leader_id=membership.me, identity=membership.identity_for(peer))
