@@ -14,7 +14,6 @@
     methods.py      the methods of a server, by path
     server.py       the server, with its connections and loops
     stream.py       a call to another server
-    timed_waits.py  waits between threads that do not follow the wall clock, on futex.py where necessary
     sockets/        opens sockets, and counts what the clients at one address use
     tls/            TLS for the server and for streams
     transports.py   chooses between these streams and grpcio's

@@ -172,6 +172,7 @@ class Replica:
         self._storage = storage
         self._damage = storage.damage
         self.send = send
+        """Sends a message to another member. In a node, this is `Outbox.send` (node/outbox.py)."""
         self.cpu_time = cpu_time
         self._note = note
         self._writers: dict[int, tuple[int, ReplicaCaller]] = {}

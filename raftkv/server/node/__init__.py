@@ -1,4 +1,4 @@
-"""One member as a process: threads, start and stop.
+"""One member as a process: threads, start and stop. Begin with node.py.
 
 The threads differ in how they use the replica's lock (replica_lock.py).
 
@@ -14,8 +14,8 @@ These threads may take the replica's lock, and so wait for the disk:
     peer              handles other members' unary calls: at most 32 threads, or 4 for each peer if that is more
     client            handles long range reads, membership changes and leadership transfers: at most `CLIENT_THREADS`
     lists             makes long lists for `KEYS`, and encodes large responses of the native API
-    ticks             times out requests, retries failed requests, and detects a stalled sync (disk_monitor.py), so it
-                      must never wait for the disk
+    ticks             times out requests, retries failed requests, and detects a stalled sync
+                      (monitors/disk_monitor.py), so it must never wait for the disk
     usage             adds up large prefixes for `USAGE`
     sorter            merges changed keys into the sorted index
     history           compacts the history by age, indexes it, and frees the discarded changes
@@ -36,7 +36,8 @@ These threads take the lock only to hand over a request or a result:
 
 These threads never take the lock:
 
-    acceptor          accepts connections; reads heartbeats, votes and the first call of each connection; never waits
+    acceptor          accepts connections; reads heartbeats, votes, requests to confirm a leader, and the first call of
+                      each connection; never waits
     write             sends data that could not be sent to a peer at once: 1 for each such stream
     responses         encodes large responses of etcd's API
     status-pool       serves `Status` calls: at most 2
@@ -46,16 +47,18 @@ These threads never take the lock:
     metrics           reads the free disk space for one scrape of the metrics
     addresses         fetches the member list when a peer presents a certificate for an unknown host
     resolve           looks up a member's host name, 1 for each lookup
-    observer, and unnamed ones
-                      ask the members for their views and `DOCTOR`'s data, while a browser shows the cluster
+    observer, call    ask the members for their views and `DOCTOR`'s data, while a browser shows the cluster
+    search            says for which members a slow start is waiting
     signals           waits for the signals that stop the node
     watchdog          tells systemd that the node is alive
     ready, removal    in `raftkv-etcd`, log the lines for which etcd's launchers wait. *removal* also stops a removed
                       member
     log               writes log messages: 1 for each output, while messages are queued
+    log-rotation      in `raftkv-etcd`, compresses and deletes old log files
     leadership        calls `on_leadership` of a node inside a program
     supervisor        stops or restarts a node inside a program after an error
     grpcio            runs the event loop of the grpcio transport
+    cancel, silence   on grpcio, cancel a call for the main thread, and wait for a call's late response
 
 While the member is idle, *ticks*, *sorter*, *history* and *budget* do their work only once a second
 (services/ticker.py).

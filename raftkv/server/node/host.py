@@ -26,7 +26,7 @@ from raftkv.wire import raft_pb2 as wire
 
 
 class MemberHost:
-    """Implements `server.host.Host`, which describes the methods, and `PeerHost` and `SenderHost` of peers/."""
+    """Implements `Host` (services/host.py), which describes the methods, and `PeerHost` and `SenderHost` of peers/."""
 
     monitor: HostMonitor
     """The monitor measures the parts that are built on the host, so `NodeRuntime` sets it afterwards."""

@@ -1,7 +1,7 @@
 """Assembles one member of a cluster from its parts, and starts and stops them.
 
 The algorithm itself is in raftkv/core/raft. The parts give it threads, the network, a clock and a disk. Begin with
-rounds.py and host.py; docs/maintaining/architecture.md ("The parts of a node") lists the others.
+rounds.py and host.py.
 
 Shared state outside the replica has locks of its own, or is changed by single atomic operations. __init__.py lists all
 threads.

@@ -37,7 +37,7 @@ _LONGEST_SLEEP: Final = 60.0
 
 
 class InputProcessor(Protocol[Input]):
-    """Processes the inputs, while the lock is held."""
+    """Processes the inputs, while the lock is held (`Rounds` in rounds.py)."""
 
     def run_round(self, inputs: list[Input], now: float, /) -> bool:
         """Process the inputs, and carry out the results: disk writes, messages and responses. Returns whether another

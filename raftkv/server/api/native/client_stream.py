@@ -43,8 +43,9 @@ class ClientStream:
     def __init__(
         self, context: ClientContext, call: Call, take: Callable[[bytes], None], client: ClientRecord | None
     ) -> None:
-        """`take` processes a request, and causes exactly one call of `respond` or `postpone`. `client` is the record in
-        which the bytes of requests and responses are counted; it is None for the stream of a member."""
+        """`take` processes a request (`StreamRequests._take`), and causes exactly one call of `respond` or `postpone`.
+        `client` is the record in which the bytes of requests and responses are counted; it is None for the stream of a
+        member."""
         self._client = client
         self._context = context
         self._call = call

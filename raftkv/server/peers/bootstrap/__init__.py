@@ -3,8 +3,9 @@
 The danger is split brain: nodes that have lost their disks, or a restored backup, could form a second cluster beside
 one that still has the data. From a node's data directory, its command line and its peers' status, these modules decide
 whether it founds a cluster, joins one, waits, serves, or stops with an error. They do no I/O and read no clock, so
-tests/explorer can run them through all short sequences of an operator's actions. Only drivers/ uses the network:
-joining.py asks the peers before the node starts, and founding.py polls them while it runs.
+tests/harness/explorer can run them through all short sequences of an operator's actions. Only drivers/ uses the
+network. Before the node starts, drivers/joining.py asks the peers, and start.py decides which cluster the node belongs
+to. While it runs, drivers/founding.py polls them, and empty_member.py decides whether it may found a cluster.
 
     founder          a member in the list with which the cluster was first started
     empty            a node or data directory whose log has never had an entry

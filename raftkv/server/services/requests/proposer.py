@@ -150,7 +150,7 @@ class Proposer:
     def propose(
         self, proposal: Proposal, waiter: ReplicaCaller, takes_large_jobs: bool = False, stream: int = 0
     ) -> None:
-        """Queue an entry for the next round. For the arguments see `Write`."""
+        """Queue an entry for the next round, which `run_round` begins. For the arguments see `Write`."""
         self.host.enqueue(Write(proposal, waiter, takes_large_jobs, stream))
 
     def linearize(
@@ -195,8 +195,8 @@ class Proposer:
             self.host.enqueue(Query(read, waiter, keys, deadlines, term))
 
     def run_round(self) -> None:
-        """Pass on the collected writes, and let the replica process all that this thread has queued. An event loop
-        calls this when it has read all that has arrived."""
+        """Pass on the collected writes, and let the replica process all that this thread has queued. The event loops
+        of api/listener.py call this when they have read all that has arrived."""
         if self._collected or self._open:  # saves a call for each native request
             self.flush()
         self.host.run_queued()
