@@ -24,8 +24,8 @@ def app(url, prefix):
 
 @pytest.fixture
 def worker(start, prefix):
-    def worker(*options, name="one", **variables):
-        command = "-m", "celery", "-A", "tests.modules.contrib.programs.celery_app:worker_app", "worker"
+    def worker(*options, name="one", module="tests.modules.contrib.programs.celery_app", **variables):
+        command = "-m", "celery", "-A", f"{module}:worker_app", "worker"
         variables.setdefault("PREFIX", prefix)
         started = start(*command, "-c", "2", "-l", "INFO", "-n", f"{name}@test", *options, **variables)
         wait_until(lambda: " ready." in started.output() or started.process.poll() is not None, "the worker starts")

@@ -179,7 +179,7 @@ def test_add_a_learner_and_promote_it(site):
 @pytest.mark.parametrize("site", ["raftkv"], indirect=True)
 def test_upgrade_with_all_members_stopped_moves_the_files(site):
     old = program_of("9add7d6282dd", site.machine.directory / "release").with_name("raftkv-etcd")
-    old.write_text(f"#!{sys.executable}\nfrom raftkv.tools.etcd.main import main\nraise SystemExit(main())\n")
+    old.write_text(f"#!{sys.executable}\nfrom raftkv.cli.etcd.main import main\nraise SystemExit(main())\n")
     old.chmod(0o700)
     site.etcd = old
     (a, b, c), d = site.cluster("abc"), Member(site, "d")
