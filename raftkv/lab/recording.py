@@ -1,4 +1,4 @@
-"""Turns a story into a recording for the page that replays the simulator's runs (view/page/replay.js)."""
+"""Turns a story into a recording for the page that replays the simulator's runs (web/page/replay.js)."""
 
 from __future__ import annotations
 

@@ -4,8 +4,8 @@ The import takes some 0.2 s, and neither case should end in a traceback. Ctrl-C 
 message, since it has done nothing yet. Once a program handles Ctrl-C itself, it calls `leave_ctrl_c`; a node installs
 its own signal handlers instead. If a package is missing, one line names the command that installs all of them.
 
-`raftkv.cli` imports this module before all others. It does nothing unless one of the programs below was started. Other
-programs that import `raftkv.cli` handle Ctrl-C themselves, and get a ModuleNotFoundError if a package is missing.
+Each tool's package imports this module before all others. It does nothing unless one of the programs below was started.
+Other programs that import a tool handle Ctrl-C themselves, and get a ModuleNotFoundError if a package is missing.
 """
 
 from __future__ import annotations

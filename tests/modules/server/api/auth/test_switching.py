@@ -91,7 +91,7 @@ def test_request_that_arrives_after_authentication_was_enabled_is_checked():
 )
 def test_read_is_repeated_if_authentication_is_enabled_again_before_its_response(monkeypatch, user, method, message):
     """The stream of a logged-in client outlives both changes. A client without a user is refused when it repeats the
-    read. A Range of a single key needs no lock, and is tested in test_guard.py."""
+    read. A Range of a single key needs no lock, and is tested in test_authenticator.py."""
     enabling = []
 
     def respond_once_enabled(reader, outcome):
