@@ -52,8 +52,8 @@ class _MemberRecord:
     member: ObservedMember
     seen_at: float = 0.0
     """When the member was in this state, by the observer's clock."""
-    run: str = ""
-    last_event: int = 0
+    request: ViewRequest = field(default_factory=ViewRequest)
+    """The member's run and its last known event. The message refuses values of a wrong type when they are set."""
     offset: float = 0.0
     """The observer's clock minus the member's."""
     offset_error: float = float("inf")
@@ -170,16 +170,20 @@ class Observer:
             with self._changed:
                 if known.asked_at != asked_at:
                     return  # the observer has given up on this call
-                if status.code is not StatusCode.OK:
-                    self._fail(known, status.details or status.code.name)
-                elif view := StatusReply.FromString(message).view:
-                    self._accept(known, json.loads(view), asked_at)
-                else:
-                    self._fail(known, TOO_OLD)
+                before = known.member
+                try:
+                    if status.code is not StatusCode.OK:
+                        self._fail(known, status.details or status.code.name)
+                    elif view := StatusReply.FromString(message).view:
+                        self._accept(known, json.loads(view), asked_at)
+                    else:
+                        self._fail(known, TOO_OLD)
+                except Exception as error:  # the view may have any form, and must not stop the node that shows it
+                    known.member = before
+                    self._fail(known, f"its response cannot be read: {error!r}")
                 self._changed.notify_all()
 
-        request = StatusRequest(view=ViewRequest(run=known.run, after=known.last_event))
-        known.cancel = self._ask(id, known.member["address"], request, done)
+        known.cancel = self._ask(id, known.member["address"], StatusRequest(view=known.request), done)
 
     # ---- responses ---------------------------------------------------------------------------------------------------
 
@@ -196,7 +200,7 @@ class Observer:
         known.call_s = now - asked_at
         address = known.member["address"]
         error = (now - asked_at) / 2
-        if view["run"] != known.run or error < known.offset_error + _DRIFT * (now - known.offset_at):
+        if view["run"] != known.request.run or error < known.offset_error + _DRIFT * (now - known.offset_at):
             offset = now - error - view["time"]
             if abs(offset) <= error:
                 # The offset is within the error, so assume that the member runs on this machine and has the same clock.
@@ -206,19 +210,19 @@ class Observer:
         known.seen_at = view["time"] + known.offset
         self._add_events(known, view)
         self._add_traffic(known, view, now)
-        known.run = view["run"]
+        known.request.run = view["run"]
 
     def _add_events(self, known: _MemberRecord, view: MemberView) -> None:
         for number, time_, kind, term, peer, details in view["events"]:
             event = {"time": time_ + known.offset, "member": known.member["id"], "kind": kind, "term": term}
             self._new_events.append(cast(ObservedEvent, {"number": 0, **event, "peer": peer, "details": details}))
-            known.last_event = number
+            known.request.after = number
         del self._new_events[:-_MAX_EVENTS]
 
     def _add_traffic(self, known: _MemberRecord, view: MemberView, now: float) -> None:
         sent = {(recipient, kind, refuses): (n, entries) for recipient, kind, refuses, n, entries in view["sent"]}
         # Skip the first response of a member's process, since its counts may include messages that were sent long ago.
-        if view["run"] == known.run:
+        if view["run"] == known.request.run:
             before = known.sent if view["counted_since"] == known.counted_since else {}
             for (recipient, kind, refuses), (count, entries) in sent.items():
                 old_count, old_entries = before.get((recipient, kind, refuses), (0, 0))

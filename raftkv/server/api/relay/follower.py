@@ -16,6 +16,8 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
+from google.protobuf.message import DecodeError
+
 from raftkv.common.protocol.member_call import CONNECT_S, OpenedStream
 from raftkv.common.protocol.relay import ENDED, HEADER, PATHS
 from raftkv.common.rpc import StatusCode
@@ -262,7 +264,11 @@ class _OutgoingRelay:
     # ---- the relay's thread ------------------------------------------------------------------------------------------
 
     def _take_reply(self, data: bytes) -> None:
-        reply = wire.RelayReply.FromString(data)
+        try:
+            reply = wire.RelayReply.FromString(data)
+        except DecodeError:
+            self.abort("its response cannot be decoded")
+            return
         has_message = reply.HasField("message")
         if has_message:
             self._deliver(reply.message)

@@ -14,8 +14,6 @@ from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Final
 
-from google.protobuf.message import DecodeError
-
 from raftkv.common.protocol.addresses import canonical
 from raftkv.common.rpc import StatusCode
 from raftkv.common.rpc.errors import RpcError
@@ -111,9 +109,7 @@ class MemberChanges:
         responses: SimpleQueue[int] = timed_waits.simple_queue()
 
         def done(member: int, reply: bytes, status: RpcError) -> None:
-            response = wire.StatusReply()
-            with suppress(DecodeError):
-                response.ParseFromString(reply)
+            response = wire.StatusReply.FromString(reply)
             responses.put(member if (response.id, response.cluster_id) == (member, membership.cluster_id) else 0)
 
         asked = membership.addresses.keys() - self._host.status().configuration.held - {membership.me}

@@ -15,8 +15,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from google.protobuf.message import DecodeError
-
 from raftkv.common.protocol.addresses import AddressError, canonical
 from raftkv.common.protocol.endpoints import Endpoint, parse_endpoint, split_url
 from raftkv.common.protocol.member_call import MemberCall
@@ -154,8 +152,7 @@ class MemberProfiles:
     def _on_response(self, address: str, message: bytes, status: RpcError) -> None:
         self._waiting.discard(address)
         if status.code is StatusCode.OK:
-            with suppress(DecodeError):
-                self._learn(wire.Introduction.FromString(message))
+            self._learn(wire.Introduction.FromString(message))
 
     def _learn(self, introduction: wire.Introduction) -> None:
         membership = self._host.membership

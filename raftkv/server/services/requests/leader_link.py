@@ -19,6 +19,8 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
+from google.protobuf.message import DecodeError
+
 from raftkv.common.protocol.operations import REFUSED, Code, Operation, Result, Status, encode_operations
 from raftkv.common.rpc import StatusCode
 from raftkv.common.rpc.errors import RpcError
@@ -283,7 +285,11 @@ class LeaderLink:
     # ---- replies of the leader ---------------------------------------------------------------------------------------
 
     def _received(self, generation: int, data: bytes) -> None:
-        reply = wire.ClientReply.FromString(data)
+        try:
+            reply = wire.ClientReply.FromString(data)
+        except DecodeError:
+            self._drop_stream(generation)
+            return
         outcomes: list[tuple[Done, object]] = []
         with self._lock:
             if generation != self._generation or not reply.id:

@@ -63,6 +63,12 @@ def test_follower_refuses_as_before_if_the_leader_lacks_the_rpc(members, monkeyp
     assert reply.code == grpc.StatusCode.FAILED_PRECONDITION.value[0]
 
 
+def test_follower_refuses_as_before_if_the_leaders_reply_cannot_be_decoded(members, monkeypatch):
+    monkeypatch.setattr(leader.IncomingRelay, "received", lambda relay, _: relay._call.send(b"\xff"))
+    refused = stub(members, 2).ServeClient(SET, 10, as_user(members, "alice"))
+    assert (refused.success, refused.leader_id) == (False, 1)
+
+
 def test_relay_lends_no_rights_of_a_member(members):
     with pytest.raises(grpc.RpcError, match="user name is empty"):
         stub(members, 2).ServeClient(SET, 60, [RELAY])

@@ -1,10 +1,14 @@
 """An unexpected exception in any thread of a node stops that node, and no other."""
 
 import threading
+from concurrent.futures import ThreadPoolExecutor
+from queue import SimpleQueue
 
+import grpc
 import pytest
 
 from raftkv import RaftNode, embedded
+from raftkv.common.rpc import StatusCode
 from raftkv.server.peers.bootstrap.types import Misplaced
 from raftkv.server.peers.transport.probe import seems_stopped
 from raftkv.server.services.member_calls import call_member
@@ -110,3 +114,26 @@ def test_node_on_grpcio_stops_too(tmp_path, thread):
     node = RaftNode(1, free_addresses(1), tmp_path, {"TRANSPORT": "grpcio"})
     FAULTS[thread](node._node)
     assert_stops(node)
+
+
+class OtherProgram(grpc.GenericRpcHandler):
+    """Responds to every call with bytes that are no message."""
+
+    def service(self, details):
+        return grpc.stream_stream_rpc_method_handler(lambda requests, context: iter([b"\xff"]))
+
+
+@pytest.mark.parametrize("transport", ["builtin", "grpcio"])
+def test_other_program_at_a_members_address_does_not_stop_the_node(tmp_path, transport):
+    own, other = free_addresses(2)
+    server = grpc.server(ThreadPoolExecutor(4), [OtherProgram()])
+    server.add_insecure_port(other)
+    server.start()
+    try:
+        with RaftNode(1, [own, other], tmp_path, {"TRANSPORT": transport}) as node:
+            ends = SimpleQueue()
+            call_member(node._node.host, other, "Status", StatusRequest(), lambda *end: ends.put(end))
+            message, status = ends.get(timeout=10)
+            assert (message, status.code) == (b"", StatusCode.UNAVAILABLE)
+    finally:
+        server.stop(0).wait()

@@ -83,6 +83,26 @@ def test_first_moment_has_all_members(observed):
     assert [member["address"] for member in moment["members"]] == ["host:1", "host:2", "host:3"]
 
 
+@pytest.mark.parametrize(
+    "damage",
+    [
+        lambda view: b"no JSON",
+        lambda view: view.replace(b'"sent"', b'"other"'),
+        lambda view: view.replace(b'"events": []', b'"events": [["one", 0, "vote", 1, 0, {}]]'),
+        lambda view: view.replace(b'"first"', b"1"),
+    ],
+)
+def test_member_whose_view_cannot_be_read_is_unreachable_until_it_can(observed, members, damage):
+    member = members.members[2]
+    reply = member.reply
+    member.reply = lambda request: StatusReply(view=damage(reply(request).view))
+    moment = observed.moment()
+    assert states(moment) == ["up", "unreachable", "up"]
+    assert moment["members"][1]["error"].startswith("its response cannot be read")
+    member.reply = reply
+    wait_until(lambda: states(observed.moment()) == ["up"] * 3, "the member is shown again")
+
+
 def test_events_of_all_clocks_are_in_the_order_of_time(observed, members):
     now = read_clock()
     members.members[2].note("candidate", now - 3)
@@ -221,6 +241,6 @@ def test_memory_does_not_grow_while_a_page_is_open(observed, members, monkeypatc
         for _ in range(observer._MAX_EVENTS):
             member.note("vote", read_clock())
         last = member.events[-1][0]
-        wait_until(lambda last=last: observed._known[1].last_event == last, f"round {round}")
+        wait_until(lambda last=last: observed._known[1].request.after == last, f"round {round}")
         assert len(observed.moment()["events"]) == observer._MAX_EVENTS
     assert observed.moment(first["run"])["events"][-1]["number"] == 3 * observer._MAX_EVENTS

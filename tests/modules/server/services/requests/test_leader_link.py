@@ -38,6 +38,7 @@ class Leader:
     def _connect(self, address, received, ended):
         self.requests = []
         self.connected.append(address)
+        self.received = received
         self.reply = lambda **fields: received(wire.ClientReply(**fields).SerializeToString())
         self.end = lambda: ended(RpcError(StatusCode.UNAVAILABLE, ""))
         if not self.has_threads:
@@ -89,6 +90,14 @@ def test_write_of_an_ended_session_is_sent_again_in_the_next_one(leader):
     assert leader.batches() == [(8, [1])]
     leader.link.applied(8, [(1, applied(5))])
     assert outcomes == [applied(5)]
+
+
+def test_reply_that_cannot_be_decoded_ends_the_stream_and_the_write_is_sent_again(leader):
+    [outcomes] = leader.write(PUT)
+    leader.open_session(7)
+    leader.received(b"\xff")
+    leader.await_connection()
+    assert (leader.batches(), outcomes) == ([(7, [1])], [])
 
 
 def test_leader_that_does_not_know_the_session_changes_nothing_before_this_member_has_applied_the_write(leader):
