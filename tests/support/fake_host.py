@@ -361,7 +361,7 @@ def fake_node(
         host.machine = StateMachine(Hooks(auth_changed=lambda: authenticator.check_open_calls()))
         receiver = SnapshotReceiver(host, IncomingSnapshot(lambda: storage.begin_snapshot()), notes.append)
         core = Server(host, limits, 1.0, pools.run_call)
-        server = Listener(listening, sockets, pools, core, host.run_queued)
+        server = Listener(listening, sockets, pools, core)
         peer_calls = host.peer_calls = PeerCalls(
             host, core, 5.0, receiver, lambda *_: None, server.needs_proof, core.callers.admit_member
         )

@@ -110,11 +110,9 @@ class Listener:
         sockets: ServerSockets,
         pools: Pools,
         server: Server,
-        run_queued: Callable[[], None],
         tls: ServerTls | None = None,
     ) -> None:
-        """`sockets` come from `new_sockets`. The listener closes them, and starts and stops the pools. A loop calls
-        `run_queued` after it has read all data that had arrived."""
+        """`sockets` come from `new_sockets`. The listener closes them, and starts and stops the pools."""
         self.has_tls = tls is not None and tls.needs_clients
         """Whether all clients need TLS."""
         self.tls = tls
@@ -160,14 +158,14 @@ class Listener:
             limits.share_per_address,
             self._is_member,
             partial(refusal_at, client_address=lambda: server.profiles.client_address(server.host.member_id)),
-            run_queued,
+            server.proposer.run_round,
             limiter,
         )
         self.responds = self._rpc.responds
         self.account_of = self._rpc.account_of
         assert self._rpc.default_loop is not None
         self.client_loop = self._rpc.default_loop
-        self.entries_loop = self._rpc.add_loop("entries", run_queued)
+        self.entries_loop = self._rpc.add_loop("entries", server.proposer.run_round)
         calls = limits.max_waiting_calls
         streams = limits.max_streams
         more = _WAITING_FOR_EACH * calls

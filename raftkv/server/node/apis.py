@@ -76,7 +76,7 @@ class Apis:
         self.gate = StateGate(
             server.serving_state, listener.methods, listener.client_loop.submit, authenticator.note_limit
         )
-        limit_metrics = LimitMetrics(server, listener, self.native.context.requests)
+        limit_metrics = LimitMetrics(server, listener, server.leader_only.budget)
         self.metrics = Metrics(
             server, listener.methods.tallies, lambda: [*of_node(), *limit_metrics.collect()], listener.tls
         )

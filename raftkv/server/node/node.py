@@ -196,7 +196,8 @@ class NodeRuntime:
             needs_certificates=bool(config.tls_cert and config.tls_ca) and config.client_certs == "auto",
             has_caught_up=lambda: self.status().has_caught_up,
         )
-        pools = Pools(config.client_threads, len(storage.identity.members) - 1, self._fail)
+        listening = listener_limits(config, memory_limit())
+        pools = Pools(listening.client_threads, len(storage.identity.members) - 1, self._fail)
         self.server = Server(
             host,
             limits,
@@ -210,8 +211,7 @@ class NodeRuntime:
             lambda: headroom.spare_memory if limits.default_state_bytes else math.inf,
             self._strangers,
         )
-        listening = listener_limits(config, memory_limit())
-        self.listener: Listener = Listener(listening, sockets, pools, self.server, self.server.proposer.run_round, tls)
+        self.listener: Listener = Listener(listening, sockets, pools, self.server, tls)
         self.confirmer: Confirmer = Confirmer(
             self._replica.raft, self._peers, self.listener.client_loop, config.peer_timeout, pools.note_bug
         )

@@ -31,7 +31,6 @@ class ClientContext:
         self.server = server
         self.host = server.host
         self.limits = server.limits
-        self.requests = server.leader_only.budget
         self.response_budget = server.response_budget
         self.run_in_background = run_in_background
         self.run_long = run_long

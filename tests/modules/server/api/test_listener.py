@@ -41,7 +41,7 @@ WRITE = wire.ServeClientRequest(request="SET k v")
 
 
 def new_server() -> Listener:
-    return Listener(ListenerLimits(1, 1, 1, 1000, 5000), ServerSockets(), Pools(1, 2, print), Mock(), lambda: None)
+    return Listener(ListenerLimits(1, 1, 1, 1000, 5000), ServerSockets(), Pools(1, 2, print), Mock())
 
 
 def grants_vote(node: FakeNode) -> bool:
@@ -401,7 +401,7 @@ def test_cancelled_call_is_not_counted() -> None:
         assert code is grpc.StatusCode.RESOURCE_EXHAUSTED
         assert "MAX_WAITING_BYTES" in details
         held.release()
-        assert node.clients.requests.used == 0
+        assert node.clients.server.leader_only.budget.used == 0
         assert node.serve(request="SET k v").success
         assert not node.bugs
 

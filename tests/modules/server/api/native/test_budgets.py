@@ -455,7 +455,7 @@ def test_disconnected_client_holds_no_capacity_even_for_later_responses(host: Fa
     assert is_released(stream.budget)
     held[0].caller.respond(Served(host.machine.find_each([BIG])))
     assert is_released(stream.budget)
-    assert stream.clients.requests.used == 0
+    assert stream.clients.server.leader_only.budget.used == 0
 
 
 def test_empty_requests_take_capacity_too(host: FakeHost) -> None:

@@ -133,7 +133,7 @@ def node() -> Iterator[FakeNode]:
     with fake_node(LARGE_BUDGET) as node:
         yield node
         assert not node.bugs
-        assert node.clients.requests.used == 0
+        assert node.clients.server.leader_only.budget.used == 0
 
 
 @pytest.fixture
@@ -352,7 +352,7 @@ def test_waiting_bytes_are_limited_and_no_write_follows_a_refused_one() -> None:
         for position in (0, 1):
             held.carry_out(position)
         assert [client.next().code for _ in range(2)] == [NOT_LEADER] * 2, "the first writes were not proposed yet"
-        assert node.clients.requests.used == 0
+        assert node.clients.server.leader_only.budget.used == 0
         node.host.submit_instead = None
         assert client.ask(5, batch=batch(Operation(Code.SET, b"k"))).code == NOT_LEADER
         assert client.ask(6, get=[b"k"]).code == 0
@@ -506,7 +506,7 @@ def test_disconnected_client_counts_in_the_budget_only_for_what_the_replica_has(
     held.wait_for(2)
     client.call.cancel()
     wait_until(lambda: not node.native.streams and node.server.streams.count == 0, "the stream has ended")
-    assert node.clients.requests.used == 1024, "the replica still has both requests"
+    assert node.clients.server.leader_only.budget.used == 1024, "the replica still has both requests"
     assert not held.items[0].caller.is_waiting(), "the write need not be proposed any more"
     held.carry_out(0)
     held.carry_out(1)
