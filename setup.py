@@ -54,7 +54,7 @@ GROUPS = {
     "raftkv._node": """
         server/api/etcd/watch_stream server/node/host server/node/outbox server/node/replica_lock server/node/rounds
         server/peers/bootstrap/cluster_identity server/peers/bootstrap/drivers/founding server/peers/transport/receiver
-        server/services/requests/leader_link server/services/watches/hub server/services/watches/responses
+        server/services/requests/forwarding server/services/watches/hub server/services/watches/responses
         server/services/watches/watchers
     """,
 }

@@ -49,7 +49,7 @@ from raftkv.server.services.observation.holders import Holders
 from raftkv.server.services.observation.schedules import Schedules
 from raftkv.server.services.observation.traffic import Traffic
 from raftkv.server.services.parts import Part
-from raftkv.server.services.requests.leader_link import METHOD, LeaderLink
+from raftkv.server.services.requests.forwarding import METHOD, LeaderLink
 from raftkv.server.services.requests.leader_only import LeaderOnly
 from raftkv.server.services.requests.proposer import Proposer
 from raftkv.server.services.ticker import Ticker

@@ -76,7 +76,7 @@ _WANTED: Final[Mapping[int, Wanted]] = {
 }
 _SMALL_BATCH_BYTES: Final = 4096
 """The reply to a forwarded batch of at most this size is delayed until the next tick, unless it has a refusal. The
-follower needs the reply only for its flow control (services/requests/leader_link.py). An immediate reply would wake a
+follower needs the reply only for its flow control (services/requests/forwarding.py). An immediate reply would wake a
 second thread in the follower while the first one applies the write. With a few callers, these wake-ups cost the members
 a tenth of their processor time."""
 _MEMORY_PER_BYTE: Final = 16
@@ -272,7 +272,7 @@ class StreamRequests:
     # ---- other requests ----------------------------------------------------------------------------------------------
 
     def _serve_member(self, request: wire.ClientRequest) -> None:
-        """Serve what a follower requests from the leader for its own clients (services/requests/leader_link.py)."""
+        """Serve what a follower requests from the leader for its own clients (services/requests/forwarding.py)."""
 
         def respond(number: object) -> None:
             if isinstance(number, int):

@@ -4,5 +4,5 @@ A relay does not decode the client's messages. So the session stays the client's
 applied once. Members relay calls through an RPC of its own, Relay, so that the leader never takes the client for the
 member that relays, and gives it none of that member's rights.
 
-A follower does not relay the writes of etcd's clients, but forwards them (services/requests/leader_link.py).
+A follower does not relay the writes of etcd's clients, but forwards them (services/requests/forwarding.py).
 """

@@ -16,7 +16,7 @@ from raftkv.server.api.http.exposition import Metric, labels, metric
 from raftkv.server.api.listener import Listener
 from raftkv.server.services.admission.budgets import RequestBudget
 from raftkv.server.services.auth.tokens import MAX_TOKENS
-from raftkv.server.services.requests.leader_link import MAX_WAITING
+from raftkv.server.services.requests.forwarding import MAX_WAITING
 from raftkv.server.services.server import Server
 
 log = logging.getLogger("raftkv")

@@ -32,7 +32,7 @@ from raftkv.server.services.leases.lessor import LeaseTable, Lessor
 from raftkv.server.services.leases.listing import LeaseListing
 from raftkv.server.services.leases.renewals import RenewalLog
 from raftkv.server.services.methods import Respond
-from raftkv.server.services.requests.leader_link import LeaderLink
+from raftkv.server.services.requests.forwarding import LeaderLink
 from raftkv.server.services.requests.proposer import Proposer
 from raftkv.server.services.steps import Steps, run_steps, stepwise
 from raftkv.wire import raft_pb2 as wire

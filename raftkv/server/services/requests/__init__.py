@@ -3,7 +3,7 @@
 * *Leader only* (leader_only.py), for the native API. A member that does not lead refuses the request, and the client
   repeats it at the leader. A stream's writes are applied in order, and a budget limits the waiting requests.
 * *Any member* (proposer.py), for etcd's API and the member's own requests. A follower forwards the request
-  (leader_link.py), and it times out. Its service has checked it, and auth/authorize.py has authorized it.
+  (forwarding.py), and it times out. Its service has checked it, and auth/authorize.py has authorized it.
 
 A native write takes these steps, which `LeaderOnly.write` lists from top to bottom:
 

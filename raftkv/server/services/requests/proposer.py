@@ -1,7 +1,7 @@
 """Passes the requests of both policies to the replica, and has the policy *any member*, for etcd's API and for the
 member itself:
 
-* The leader collects writes into batches. A follower forwards them to the leader (leader_link.py), and responds once it
+* The leader collects writes into batches. A follower forwards them to the leader (forwarding.py), and responds once it
   has applied the write itself, so that its client can read its own writes there.
 * For a linearizable read, a follower asks for the leader's applied index, and reads its own state once it has applied
   the entry at this index. The follower's request lists the deadlines of the keys to read, since only the leader can
@@ -70,7 +70,7 @@ class Shortcut(Protocol[T_co]):
 
 
 class Link(Protocol):
-    """The way to the leader (leader_link.LeaderLink)."""
+    """The way to the leader (forwarding.LeaderLink)."""
 
     def write(self, operation: Operation, done: Done, auth_revision: int, call: int) -> None: ...
     def read_index(self, done: Done, deadlines: Sequence[int]) -> None: ...

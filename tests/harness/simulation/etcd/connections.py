@@ -123,7 +123,7 @@ class _Way:
 
 
 class ClientCall:
-    """A call as its client sees it (leader_link.Stream)."""
+    """A call as its client sees it (forwarding.Stream)."""
 
     def __init__(
         self, connections: Connections, source: Process, received: Callable[[bytes], None], ended: Ended

@@ -35,7 +35,7 @@ from raftkv.server.node.settings import service_limits
 from raftkv.server.peers.membership import Membership
 from raftkv.server.services.auth.tokens import Tokens
 from raftkv.server.services.leases import lessor
-from raftkv.server.services.requests import leader_link, proposer
+from raftkv.server.services.requests import forwarding, proposer
 from raftkv.server.services.server import Server
 from raftkv.server.services.ticker import TICK_S
 from raftkv.server.services.watches import hub
@@ -184,7 +184,7 @@ class Service:
         return method.begin(real)
 
     def connect(self, address: str, received: Callable[[bytes], None], ended: Callable[[RpcError], None]) -> ClientCall:
-        return self._connections.connect(self, address, leader_link.METHOD, received, ended)
+        return self._connections.connect(self, address, forwarding.METHOD, received, ended)
 
     def carry_out(self, action: Action) -> None:
         with self._member.aside():

@@ -20,7 +20,7 @@ from raftkv.server.services.steps import run_steps
 from raftkv.tools.shell.commands.options import lease_id
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.raft_pb2 import RenewLeasesRequest
-from tests.modules.server.services.requests.test_leader_link import Leader
+from tests.modules.server.services.requests.test_forwarding import Leader
 from tests.support.fake_host import UNCHECKED
 from tests.support.request_machine import Machine
 

@@ -11,7 +11,7 @@ from raftkv.core.state.hooks import Hooks
 from raftkv.core.state.machine import StateMachine
 from raftkv.core.state.term_settings import encode_settings
 from raftkv.server.services import failures
-from raftkv.server.services.requests.leader_link import LeaderLink
+from raftkv.server.services.requests.forwarding import LeaderLink
 from raftkv.server.services.server import Server
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc

@@ -8,7 +8,7 @@ from raftkv.common.protocol.operations import REFUSED, Code, Operation, Result, 
 from raftkv.common.rpc import StatusCode
 from raftkv.common.rpc.errors import RpcError
 from raftkv.server.services import failures
-from raftkv.server.services.requests.leader_link import LeaderLink
+from raftkv.server.services.requests.forwarding import LeaderLink
 from raftkv.wire import raft_pb2 as wire
 from tests.support.processes import wait_until
 
