@@ -1,5 +1,6 @@
 """Arguments of the scripts, and what each does without an environment."""
 
+import sys
 from pathlib import Path
 
 import pytest
@@ -40,6 +41,13 @@ def test_help_needs_nothing_installed(untouched: Path, name: str) -> None:
     assert done.status == 0
     assert f"scripts/{name}" in done.stdout
     assert not (untouched / ".venv").exists()
+
+
+@slow_test
+def test_help_of_screenshots_takes_no_pictures(untouched: Path) -> None:
+    done = run([sys.executable, str(untouched / "scripts/screenshots.py"), "--help"], untouched)
+    assert done.status == 0
+    assert done.stdout.startswith("usage:")
 
 
 @slow_test
