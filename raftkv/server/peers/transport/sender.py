@@ -120,6 +120,8 @@ class _AppendStream(_Call):
     pending: deque[_PendingAppend] = field(default_factory=deque)
     """The requests that have no reply yet, oldest first. The peer responds in order. Guarded by the sender's lock."""
     replied_at: float = 0.0
+    first_replied_at: float = 0.0
+    """Requests from before this time have also waited for the connection, or for the peer to start."""
     delivered_frames: int = 0
     """The stream's counter at the last call of `measure_delivery`."""
     ended: RpcError | None = None
@@ -499,10 +501,12 @@ class PeerSender:
             if size >= DEFAULT_FRAME:  # even a rejection shows that large packets arrive
                 self._has_delivered = True
             previous, appends.replied_at = appends.replied_at, now
+            if not previous:
+                appends.first_replied_at = now
             appends.path.timeout.replied(now - max(sent_at, previous), now)
         if appends.path is self._entries:
             self.link.add_request(size, sent_at, previous, now)
-        else:
+        elif sent_at >= appends.first_replied_at:
             self.round_trips.add(now - sent_at)
         self.state_version = reply.state_version
         self._version_term = reply.term

@@ -51,6 +51,23 @@ def test_heartbeats_have_a_stream_of_their_own(bench: Bench) -> None:
     assert not bench.failures
 
 
+def test_heartbeats_that_wait_for_a_peer_to_start_are_no_round_trips() -> None:
+    """Otherwise DOCTOR would blame the network for minutes after a restart."""
+    bench, started = Bench(timeout=3600), threading.Event()
+    bench.stop_clock()
+    with peer_at(bench.address, agree_after(started)):
+        for _ in range(4):
+            bench.sender.send(HEARTBEAT)
+            bench.ahead += 0.25
+        started.set()
+        wait_for_replies(bench, 4)
+        assert sum(bench.sender.round_trips.counts) == 0
+        bench.sender.send(HEARTBEAT)
+        wait_for_replies(bench, 5)
+        assert sum(bench.sender.round_trips.counts) == 1
+    bench.sender.close()
+
+
 def test_pending_heartbeat_delays_neither_the_next_one_nor_a_vote(bench: Bench) -> None:
     """After a pause, a member finds the later heartbeats and sees that there still is a leader."""
     with peer_at(bench.address) as peer:
