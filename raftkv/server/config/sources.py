@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import configparser
 import re
+import string
 from collections.abc import Collection, Mapping
 from io import BytesIO
 from pathlib import Path
@@ -98,13 +99,19 @@ def _parse_variables(environment: Mapping[str, str]) -> dict[str, Any]:
     settings = {}
     for variable, written in environment.items():
         key = variable.removeprefix(PREFIX)
-        if key == variable or key in ARGUMENTS or OTHER_VARIABLES.fullmatch(key):
+        if key == variable or key in ARGUMENTS or _is_for_another_program(key, written):
             continue
         if key.lower() in FIELDS and key.isupper():
             settings[key.lower()] = fields.parse(variable, FIELDS[key.lower()], written)
         elif not _OF_KUBERNETES.fullmatch(f"{key}={written}"):
             raise ConfigError(f"unknown variable {variable}{_suggestion(key, [*FIELDS, *ARGUMENTS], PREFIX)}")
     return settings
+
+
+def _is_for_another_program(key: str, written: str) -> bool:
+    if key == "LEASE":  # the command LEASE sets an id; any other value is meant for the setting LEASES
+        return all(character in string.hexdigits for character in written)
+    return bool(OTHER_VARIABLES.fullmatch(key))
 
 
 def mistake_in(variable: str, written: str) -> str:

@@ -41,6 +41,7 @@ def test_environment_alone_suffices(tmp_path, monkeypatch):
         ("RAFTKV_MAX_SESSION", "1", "unknown variable RAFTKV_MAX_SESSION: do you mean RAFTKV_MAX_SESSIONS?"),
         ("RAFTKV_max_sessions", "1", "unknown variable RAFTKV_max_sessions: do you mean RAFTKV_MAX_SESSIONS?"),
         ("RAFTKV_MEMBER", "h:1", "unknown variable RAFTKV_MEMBER: do you mean RAFTKV_MEMBERS?"),
+        ("RAFTKV_LEASE", "off", "unknown variable RAFTKV_LEASE: do you mean RAFTKV_LEASES?"),
         ("RAFTKV_PORT", "50051", "unknown variable RAFTKV_PORT"),
         ("RAFTKV_MAX_SESSIONS", "many", "RAFTKV_MAX_SESSIONS must be a whole number, not 'many'"),
         ("RAFTKV_LEASES", "", "RAFTKV_LEASES must be auto, on or off, not ''"),
@@ -95,6 +96,11 @@ def test_variables_that_kubernetes_sets_for_services_are_ignored(tmp_path, monke
     }
     services = {f"RAFTKV_{more}{name}": value for name, value in of_one_service.items() for more in ("", "CLIENT_")}
     assert load_config(None, services) == NodeConfig()
+
+
+def test_id_that_the_command_lease_gives_its_program_is_ignored(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    assert load_config(None, {"RAFTKV_LEASE": "694d7f0c2ab1e305"}) == NodeConfig()
 
 
 def test_no_setting_has_a_name_that_kubernetes_may_give():
