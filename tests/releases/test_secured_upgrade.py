@@ -1,5 +1,7 @@
 """A cluster of the last release with TLS, users and a quota is upgraded member by member while it serves."""
 
+import re
+
 import pytest
 
 from raftkv import Client, NotApplied, __version__
@@ -7,6 +9,7 @@ from raftkv.common.protocol.versions import STATE_VERSION
 from raftkv.tools.deploy.folder import read_ca, write_certificate
 from raftkv.wire.etcd.rpc_pb2 import HashKVRequest, HashKVResponse
 from tests.releases.workers import PREFIXES, Workers
+from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, unexpected_in, wait_until
 from tests.support.releases import LAST_RELEASE, program_of
 from tests.support.rolling import has_caught_up, takes_over
@@ -99,3 +102,48 @@ def test_secured_cluster_is_upgraded_under_load_and_keeps_its_rights(tmp_path):
         cluster.wait_caught_up(60)
         assert len({hash_of(node, revision) for node in cluster.nodes}) == 1
         assert [unexpected_in(node.log) for node in cluster.nodes] == [""] * 3
+
+
+def recover(node, option):
+    token = re.search(r"--confirm (\S+)", node.recover(option).stdout)[1]
+    node.recover(option, f"--confirm={token}")
+
+
+@slow_test
+def test_upgraded_cluster_goes_back_with_the_backup_from_before_the_upgrade(tmp_path):
+    """These are the steps of "Go back to the earlier release" in the manual."""
+    released = program_of(LAST_RELEASE, tmp_path / "released").parent
+    with SecuredCluster(tmp_path / "cluster") as cluster:
+        first, *others = cluster.nodes
+        for node in cluster.nodes:
+            node.source = released
+        cluster.start()
+        cluster.init()
+        version = first.status(60).version
+        with cluster.client(60) as client:
+            client.set("key", "before")
+            client.backup(backup := tmp_path / "backup")
+
+        for node in cluster.nodes:
+            node.stop()
+            node.source = ROOT
+        cluster.start()
+        wait_until(lambda: {node.status(60).state_version for node in cluster.nodes} == {STATE_VERSION}, "upgraded", 60)
+        with cluster.client(60) as client:
+            client.set("key", "after")
+
+        for node in cluster.nodes:
+            node.stop()
+        for node in cluster.nodes:
+            recover(node, "--set-aside")
+            node.source = released
+        recover(first, f"--backup={backup}")
+        first.start()
+        with cluster.client(60) as client:
+            for node in others:
+                client.add_member(node.id, node.machine.peer_address)
+                node.start()
+                cluster.wait_voter(client, node, 60)
+            cluster.init()
+            assert client.get("key") == b"before"
+        assert {node.status(60).version for node in cluster.nodes} == {version} != {__version__}
