@@ -187,11 +187,11 @@ class FakeHost:
     def confirmation(self):
         return Confirmation(self.term, b"")
 
-    def read_under_lease(self, keys: Sequence[bytes], confirmed_in=0) -> Found | None:
+    def read_without_lock(self, keys: Sequence[bytes], confirmed_in=0) -> Found | None:
         return self.machine.find_each(keys) if self.has_lease else None
 
     def read_with_revision(self, key, confirmed_in=0):
-        found = self.read_under_lease([key])
+        found = self.read_without_lock([key])
         return found and (found.records[0], self.machine.revision)
 
     def status(self) -> ReplicaStatus:

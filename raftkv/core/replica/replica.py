@@ -534,11 +534,12 @@ class Replica:
 
     # ---- without the replica's lock ----------------------------------------------------------------------------------
 
-    def read_under_lease(
+    def read_without_lock(
         self, keys: Sequence[bytes], clock: Callable[[], float], confirmed_in: int = 0
     ) -> Found | None:
-        """Read keys under the leader's lease. Returns None if this is not possible now: then send a `Query` instead.
-        `confirmed_in` is as in `Query`, and takes the place of the lease. Safe from any thread.
+        """Read keys at the leader. Returns None if this is not possible now: then send a `Query` instead. It needs a
+        valid lease, or else the term `confirmed_in`. In that case, the result may be used only once a quorum has
+        confirmed this term for the read. Safe from any thread.
 
         Each key is read by itself, not all of them atomically. As with `StateMachine.find_each`, the last keys are
         missing if all values together would exceed MAX_READ_BYTES.
@@ -570,9 +571,9 @@ class Replica:
     def read_with_revision(
         self, key: bytes, clock: Callable[[], float], confirmed_in: int = 0
     ) -> tuple[bytes | None, int] | None:
-        """Like `read_under_lease`, but return one key's record, and the revision of the state in which it was found."""
+        """Like `read_without_lock`, but return one key's record, and the revision at which the key had it."""
         applied_index = self.machine.applied_index
-        found = self.read_under_lease((key,), clock, confirmed_in)
+        found = self.read_without_lock((key,), clock, confirmed_in)
         revision = self.machine.revision
         # An entry is committed before it is applied, so the same index shows that the state has not begun to change.
         if found is None or self.raft.log.committed_index != applied_index:

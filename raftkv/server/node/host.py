@@ -65,7 +65,7 @@ class MemberHost:
         self.refuses_writes = replica.refuses_writes
         self.confirm = confirm
         self.confirmation = replica.raft.confirmation
-        self.read_under_lease = partial(replica.read_under_lease, clock=clock.now)
+        self.read_without_lock = partial(replica.read_without_lock, clock=clock.now)
         self.read_with_revision = partial(replica.read_with_revision, clock=clock.now)
 
     @property

@@ -109,13 +109,13 @@ class Host(Protocol):
     def confirmation(self) -> Confirmation:
         """This member's response to a leader that asks for a confirmation."""
 
-    def read_under_lease(self, keys: Sequence[bytes], *, confirmed_in: int = 0) -> Found | None:
-        """Read without the replica's lock, under the leader's lease. None: this is not possible now, so submit a
-        `Query`. With `confirmed_in`, a `serving_term`, no lease is needed, but the result may be used only once
-        `confirm` has reported that term for this read."""
+    def read_without_lock(self, keys: Sequence[bytes], *, confirmed_in: int = 0) -> Found | None:
+        """Read keys under the leader's lease. None: this is not possible now, so submit a `Query`. With `confirmed_in`,
+        a `serving_term`, no lease is needed, but the result may be used only once a quorum has confirmed that term for
+        this read."""
 
     def read_with_revision(self, key: bytes, *, confirmed_in: int = 0) -> tuple[bytes | None, int] | None:
-        """Like `read_under_lease`, for one key. Returns its record, and the revision at which the key had that
+        """Like `read_without_lock`, for one key. Returns its record, and the revision at which the key had that
         record."""
 
     def status(self) -> ReplicaStatus: ...

@@ -97,7 +97,7 @@ class PlayNode:
 
         As on a real node, such a read does not wait for other inputs.
         """
-        if not isinstance(item, Query) or self.replica.read_under_lease(item.keys, lambda: now) is None:
+        if not isinstance(item, Query) or self.replica.read_without_lock(item.keys, lambda: now) is None:
             return False
         item.caller.respond(Served(item.read(self.machine)))
         return True

@@ -77,7 +77,7 @@ DEADLINES = [
     ),
     one_change(
         "deadlines: a read under the lease finds an overdue key",
-        *(_REPLICA, "Replica.read_under_lease", "self.machine.has_renewals and"),
+        *(_REPLICA, "Replica.read_without_lock", "self.machine.has_renewals and"),
         *("False and", _TIME),
     ),
     one_change(

@@ -115,7 +115,7 @@ READS = [
         (
             Patch(
                 _REPLICA,
-                "Replica.read_under_lease",
+                "Replica.read_without_lock",
                 "if self.machine.applied_index < raft.log.committed_index:",
                 "if False:",
             ),
@@ -289,7 +289,7 @@ READS = [
         (
             Patch(
                 _REPLICA,
-                "Replica.read_under_lease",
+                "Replica.read_without_lock",
                 "if self.machine.applied_index < raft.log.committed_index:\n"
                 "    return None\n"
                 "found = self.machine.find_each(keys)",
@@ -305,7 +305,7 @@ READS = [
         (
             Patch(
                 _REPLICA,
-                "Replica.read_under_lease",
+                "Replica.read_without_lock",
                 "if self.machine.transaction_count != transaction_count:",
                 "if False:",
             ),
@@ -317,7 +317,7 @@ READS = [
         (
             Patch(
                 _REPLICA,
-                "Replica.read_under_lease",
+                "Replica.read_without_lock",
                 "return found if self._term_of_lease(clock) == term else None",
                 "return found",
             ),
@@ -328,7 +328,10 @@ READS = [
         "a lock-free read accepts the lease of a later term",
         (
             Patch(
-                _REPLICA, "Replica.read_under_lease", "self._term_of_lease(clock) == term", "self._term_of_lease(clock)"
+                _REPLICA,
+                "Replica.read_without_lock",
+                "self._term_of_lease(clock) == term",
+                "self._term_of_lease(clock)",
             ),
         ),
         ("tests/modules/core/raft/test_reads.py",),
@@ -338,7 +341,7 @@ READS = [
         (
             Patch(
                 _REPLICA,
-                "Replica.read_under_lease",
+                "Replica.read_without_lock",
                 "self._term_of_lease(clock) == term",
                 "self._term_of_lease(lambda: 0.0) == term",
             ),

@@ -49,7 +49,7 @@ class ClockedCluster(Cluster):
 
     def read(self, id: int, key: bytes) -> Response:
         member, response = self.members[id], Response()
-        if found := member.replica.read_under_lease([key], lambda: member.clock(self.now)):
+        if found := member.replica.read_without_lock([key], lambda: member.clock(self.now)):
             response.respond(Served(found.values()[0]))
         else:
             self.run_round(member, [Query(lambda machine: machine.get(key), response, [key])])

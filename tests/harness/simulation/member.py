@@ -833,7 +833,7 @@ class Member:
         stoppable = self.stops_readers and not self._in_round and not self._world.is_nested
         self._may_stop_reader = stoppable
         try:
-            found = self.replica.read_under_lease([request.key], self.clock.read, confirmed_in)
+            found = self.replica.read_without_lock([request.key], self.clock.read, confirmed_in)
         except _ReaderDied:
             return
         finally:

@@ -26,7 +26,7 @@ def transact(store: Store | RangeCopy, request: rpc.TxnRequest, reads: bool = Tr
     if transaction.puts:
         check_puts(transaction.writable, transaction.puts, min(request.reserve, FOR_PINGS))
         # The transaction may delete a key and put it again: `_Writes` in checks.py does not refuse this if the deleted
-        # range has no end. `Replica.read_under_lease` reads without the replica's lock, so it might miss the key in
+        # range has no end. `Replica.read_without_lock` reads without the replica's lock, so it might miss the key in
         # between. It discards its result if this number has changed.
         transaction.writable.transaction_count += 1
     for revision in transaction.old_revisions:

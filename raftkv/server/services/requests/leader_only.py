@@ -202,7 +202,7 @@ class LeaderOnly:
         if len(refused) < len(keys):
             find = partial(self._find, keys, wanted)
             wait = partial(_LeaderOnlyWaiter, self, requester, id, size, finish)
-            shortcut = self._host.read_under_lease if wanted in ("values", "existence") else None
+            shortcut = self._host.read_without_lock if wanted in ("values", "existence") else None
             found = self._proposer.linearize(find, wait, keys, (), shortcut)
         if found is not None:
             finish(found)

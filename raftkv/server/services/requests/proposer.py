@@ -66,7 +66,7 @@ _ASK_AGAIN: Final = object()
 
 class Shortcut(Protocol[T_co]):
     def __call__(self, keys: Sequence[bytes], *, confirmed_in: int = 0) -> T_co | None:
-        """Read without the replica's lock, as in `Host.read_under_lease`. Returns None if this is not possible now."""
+        """Read as in `Host.read_without_lock`. Returns None if this is not possible now."""
 
 
 class Link(Protocol):
@@ -221,7 +221,7 @@ class Proposer:
 
     def _index_without_lock(self, keys: Sequence[bytes], *, confirmed_in: int = 0) -> int | None:
         host = self.host
-        return None if host.read_under_lease(keys, confirmed_in=confirmed_in) is None else host.state.applied_index
+        return None if host.read_without_lock(keys, confirmed_in=confirmed_in) is None else host.state.applied_index
 
     # ---- at any member -----------------------------------------------------------------------------------------------
 

@@ -273,10 +273,10 @@ class Service:
             self._world.count("etcd's API", "reads that a quorum confirms")
         self.carry_out(partial(confirmed, term))
 
-    def read_under_lease(self, keys: Any, confirmed_in: int = 0) -> Found | None:
+    def read_without_lock(self, keys: Any, confirmed_in: int = 0) -> Found | None:
         if not self._member._plan.confirms_reads:  # earlier seeds stand for runs in which these reads take the lock
             return None
-        return self._replica.read_under_lease(keys, self._member.clock.read, confirmed_in)
+        return self._replica.read_without_lock(keys, self._member.clock.read, confirmed_in)
 
     def read_with_revision(self, key: bytes, confirmed_in: int = 0) -> tuple[bytes | None, int] | None:
         if not (self._member._plan.confirms_reads or self._member.has_slow_syncs):

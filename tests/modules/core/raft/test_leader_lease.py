@@ -33,7 +33,7 @@ def test_leader_resumed_after_its_lease_serves_no_stale_read() -> None:
     cluster.write(new.id, "SET k new")
     cluster.run(0.1)
 
-    without_lock = old.replica.read_under_lease([b"k"], lambda: cluster.now)
+    without_lock = old.replica.read_without_lock([b"k"], lambda: cluster.now)
     cluster.members[old.id].paused = False
     in_its_first_turn = cluster.read_key(old.id, b"k")
     cluster.run(1.0)

@@ -212,7 +212,7 @@ def leader_with_lease(config: Config = DEFAULTS) -> tuple[Cluster, Member]:
 
 
 def read(cluster: Cluster, member: Member, *keys: bytes) -> list[bytes | None] | None:
-    found = member.replica.read_under_lease(keys or [b"k"], lambda: cluster.now)
+    found = member.replica.read_without_lock(keys or [b"k"], lambda: cluster.now)
     return None if found is None else found.values()
 
 
@@ -417,18 +417,18 @@ def test_confirmation_takes_the_place_of_the_lease_in_its_term() -> None:
     cluster, leader = leader_with_lease(NO_LEASES)
     term = leader.raft.current_term
 
-    found = leader.replica.read_under_lease([b"k"], lambda: cluster.now, term)
+    found = leader.replica.read_without_lock([b"k"], lambda: cluster.now, term)
 
     assert found is not None
     assert found.values() == [b"old"]
-    assert leader.replica.read_under_lease([b"k"], lambda: cluster.now, term + 1) is None
+    assert leader.replica.read_without_lock([b"k"], lambda: cluster.now, term + 1) is None
 
 
 def test_confirmed_read_needs_all_committed_entries_to_be_applied() -> None:
     cluster, leader = leader_with_lease(NO_LEASES)
     leader.machine.applied_index -= 1
 
-    assert leader.replica.read_under_lease([b"k"], lambda: cluster.now, leader.raft.current_term) is None
+    assert leader.replica.read_without_lock([b"k"], lambda: cluster.now, leader.raft.current_term) is None
 
 
 def test_leader_that_steps_down_during_a_confirmed_read_returns_nothing() -> None:
@@ -436,4 +436,4 @@ def test_leader_that_steps_down_during_a_confirmed_read_returns_nothing() -> Non
     request = AppendEntries(leader.id % 3 + 1, leader.id, 99, leader.raft.log.last, (), 0, 0, 1)
     leader.machine.meanwhile = lambda: leader.raft.step(request, cluster.now)
 
-    assert leader.replica.read_under_lease([b"k"], lambda: cluster.now, leader.raft.current_term) is None
+    assert leader.replica.read_without_lock([b"k"], lambda: cluster.now, leader.raft.current_term) is None

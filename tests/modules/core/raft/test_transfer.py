@@ -295,7 +295,7 @@ def test_partitioned_prior_leader_serves_no_stale_read(seed: int) -> None:
 
     assert first.leads
     assert not first.has_lease(cluster.now)
-    assert first.replica.read_under_lease([b"k"], lambda: first.clock(cluster.now)) is None
+    assert first.replica.read_without_lock([b"k"], lambda: first.clock(cluster.now)) is None
 
 
 def test_released_promise_stays_in_the_hard_state() -> None:

@@ -83,7 +83,7 @@ def test_reads_that_arrive_before_the_sync_see_what_is_committed():
     query, response = lone.query()
     lone.replica.serve_reads([query], lone.now)
     assert response.outcome == Served(b"old")
-    assert lone.replica.read_under_lease([b"k"], lambda: lone.now).values() == [b"old"]
+    assert lone.replica.read_without_lock([b"k"], lambda: lone.now).values() == [b"old"]
 
 
 @pytest.mark.parametrize("settings", [{"lease_duration": 0.0}, {"max_apply_bytes": 1}], ids=str)

@@ -203,7 +203,7 @@ def test_read_under_the_lease_shows_nothing_if_authentication_is_enabled_just_be
         return node.machine.find_each(keys)
 
     node.change(Auth())
-    node.host.read_under_lease = read_late
+    node.host.read_without_lock = read_late
     assert node.call(SERVE, wire.ServeClientRequest(get=b"a"), call=Call()).outcome[0] == StatusCode.UNAUTHENTICATED
 
 
@@ -213,7 +213,7 @@ def test_range_under_the_lease_shows_nothing_if_authentication_is_enabled_just_b
         return node.machine.find_each(keys)
 
     node.change(Auth())
-    node.host.read_under_lease = read_late
+    node.host.read_without_lock = read_late
     call = node.call("/etcdserverpb.KV/Range", rpc.RangeRequest(key=b"a"), call=Call())
     assert call.outcome is None
     node.respond()
@@ -377,9 +377,9 @@ def test_read_under_the_lease_shows_nothing_once_the_right_is_lost(node, keys):
         node.change(WITHOUT_RIGHTS)
         return node.machine.find_each(keys)
 
-    node.host.read_under_lease = node.machine.find_each
+    node.host.read_without_lock = node.machine.find_each
     call = node.call(STREAM, wire.ClientRequest(get=keys))
-    node.host.read_under_lease = read_late
+    node.host.read_without_lock = read_late
     node.send(call, wire.ClientRequest(get=keys), wire.ClientRequest(get=keys))
     assert [{*reply.found} for reply in call.replies] == [{FOUND}, {ASK_AGAIN}, {REFUSED}]
     assert [len(reply.values) for reply in call.replies] == [len(keys), 0, 0]
@@ -389,7 +389,7 @@ def test_read_shows_nothing_if_the_right_is_lost_before_its_confirmation(node):
     waiting = []
     node.host.serving_term = 1
     node.host.confirm = lambda confirmed: waiting.append(confirmed) or True
-    node.host.read_under_lease = lambda keys, confirmed_in=0: node.machine.find_each(keys) if confirmed_in else None
+    node.host.read_without_lock = lambda keys, confirmed_in=0: node.machine.find_each(keys) if confirmed_in else None
     call = node.call(STREAM, wire.ClientRequest(get=[b"a"]))
     node.send(call, wire.ClientRequest(get=[b"a"]))
     waiting[0](1)
