@@ -352,7 +352,7 @@ def test_only_the_member_that_is_meant_responds_to_a_ping(cluster_id: bytes, has
     with fake_node() as node:
         replies = node.channel.stream_stream(control_stream.METHOD)(iter([ping.SerializeToString()]), timeout=10)
         if has_response:
-            assert next(replies) == b""
+            assert wire.ControlReply.FromString(next(replies)) == wire.ControlReply(confirms_reads=True)
         else:
             assert replies.code() == grpc.StatusCode.FAILED_PRECONDITION
 
