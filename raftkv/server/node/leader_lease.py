@@ -35,12 +35,17 @@ class LeaseGuard:
         self._raft = raft
         self._peers = peers
         self._needs_one_machine = config.leases == "auto" and not machine.is_physical()
-        self._checked: Membership | None = None
+        self.membership: Membership | None = None
+        self.remote_peer = 0
+        """These two are the values of the `PeerRegistry` at the last review."""
         self._logged_reason = ""
         self._check()
 
     def review(self) -> None:
-        """Call this after each round. A new member begins as a learner, so it gets its vote only in a later round."""
+        """Call this after each round that ends with another `membership` or `remote_peer` in the registry. A new member
+        begins as a learner, so it gets its vote only in a later round."""
+        self.membership = self._peers.membership
+        self.remote_peer = self._peers.remote_peer  # before the check, since another thread sets it
         self._check()
         config = self._raft.config
         if config.lease_reason != self._logged_reason:
@@ -57,9 +62,6 @@ class LeaseGuard:
         if self._peers.remote_peer:  # a tunnel or a proxy can put it at a loopback address
             return f"node {self._peers.remote_peer} has called from another machine"
         membership = self._peers.membership
-        if membership is self._checked:
-            return ""
-        self._checked = membership
         if self._raft.configuration.members == {membership.me}:
             return ""
         # Earlier addresses count, since a member that moves stays where it is until it is restarted. Host names are not

@@ -1,17 +1,24 @@
 """When a member uses the leader's lease."""
 
 import logging
+import socket
 from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 
 from raftkv.common.system import machine
+from raftkv.core.raft.configuration import Add
+from raftkv.core.replica.inputs import Applied, ConfigurationChange
 from raftkv.server.config import NodeConfig
+from raftkv.server.node import leader_lease
 from raftkv.server.node.leader_lease import LeaseGuard
 from raftkv.server.node.settings import core_config
 from raftkv.server.peers.membership import Membership
+from raftkv.server.waiting import BlockingCaller
 from tests.support.lone_member import LoneMember
+from tests.support.nodes import STEADY
+from tests.support.processes import wait_until
 
 LOCAL = ["127.0.0.1:1", "localhost:2", "[::1]:3"]
 REMOTE = ["10.0.0.1:1", "10.0.0.2:1", "10.0.0.3:1"]
@@ -88,3 +95,20 @@ def test_member_that_moves_to_loopback_may_still_be_at_its_former_address():
     node = Node(LOCAL)
     node.change(former_addresses={2: (REMOTE[1],)})
     assert not node.lone.has_lease()
+
+
+def test_running_node_gives_up_the_lease_while_its_first_peer_is_a_learner(new_members, monkeypatch):
+    members = new_members(1, replace(STEADY, leases="auto"))
+    members.start()
+    node = members.leader()
+    assert node.status().reads == "lease"
+    with socket.create_server(("127.0.0.1", 0)) as peer:
+        address = f"127.0.0.1:{peer.getsockname()[1]}"
+        monkeypatch.setattr(leader_lease, "is_loopback", lambda other: other != address)
+        caller = BlockingCaller()
+        node.host.submit(ConfigurationChange(Add(2, address), caller))
+        assert isinstance(caller.wait(60), Applied)
+        wait_until(lambda: node.status().reads == "quorum", "the lease has ended")
+        assert members.ask(node, "SET k v").success
+        assert members.ask(node, "GET k").data == "v"
+        members.stop(1)
