@@ -18,7 +18,7 @@ import re
 import traceback
 import zlib
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from enum import Enum
 from functools import partial
@@ -49,7 +49,6 @@ from raftkv.core.replica.inputs import (
     NotLeader,
     NotTransferred,
     Outcome,
-    Query,
     Refused,
     Served,
     TransferOutcome,
@@ -64,8 +63,10 @@ from raftkv.core.replica.replica import ReplicaStatus
 from raftkv.core.replica.saving import load_snapshot
 from raftkv.core.replica.snapshots import SnapshotPolicy
 from raftkv.core.state.hooks import Hooks
+from raftkv.core.state.store import Found
 from raftkv.core.state.term_settings import encode_settings, encode_version
 from raftkv.core.storage.interface import Identity, MustRestart, StorageError
+from raftkv.server.services.requests.proposer import Proposer
 from raftkv.server.waiting import BlockingCaller
 from tests.harness.simulation.calls import CONFIRMED, WITHOUT_LOCK, Call, Get, Question, Reply, Response, describe
 from tests.harness.simulation.checks import Checks
@@ -205,6 +206,7 @@ class Member:
         self._inbox: list[Input] = []
         self._stopped: list[tuple[str, Packet]] = []
         """What arrived while the process was paused."""
+        self._proposer = Proposer(self, link=None, timeout=0.0)  # only for `linearize`, which needs neither
         self._readers: list[WatchedCaller] = []
         """Reads without the lock whose threads have not run yet."""
         self._wake_at = 0.0
@@ -792,17 +794,26 @@ class Member:
                 self.bring(Write(Proposal(EntryKind.SETTINGS, encode_version(GROUPS_VERSION)), BlockingCaller()))
             self.bring(Write(request, caller, stream=zlib.crc32(caller.client.encode())))
         elif not isinstance(request, Get):
-            if not self.confirm(lambda term: self.bring(Query(request, caller, confirmed_in=term))):
-                self.bring(Query(request, caller))
+            self._proposer.linearize(request, lambda: caller)
         elif self._rng.random() < 0.3:
             self._readers.append(caller)  # its thread gets to it in the middle of a round
             self._bring_nothing()
         else:
             self._read(caller)
 
+    # `Proposer.linearize` needs these three of its host.
+
+    enqueue = bring
+
+    @property
+    def serving_term(self) -> int:
+        assert self.replica is not None
+        quorum = self.replica.raft.read_quorum
+        return quorum.term if quorum is not None and self._plan.confirms_reads else 0
+
     def confirm(self, confirmed: Confirmed) -> bool:
         """Let a read wait for a confirmation. Returns False if it needs none, or can't get one."""
-        return self._confirmations is not None and self._confirmations.wait(confirmed)
+        return self._confirmations is not None and self._confirmations.wait(partial(self._read_confirmed, confirmed))
 
     def _bring_nothing(self) -> None:
         """Make sure that a round begins soon."""
@@ -819,30 +830,27 @@ class Member:
 
     def _read(self, caller: WatchedCaller) -> None:
         """Read one key, as the service does in a thread of its own."""
-        if not self.confirm(partial(self._read_confirmed, caller)):
-            self._look_up(caller, 0)
-
-    def _read_confirmed(self, caller: WatchedCaller, term: int) -> None:
-        with self._survived("stops"):
-            self._look_up(caller, term)
-
-    def _look_up(self, caller: WatchedCaller, confirmed_in: int) -> None:
-        assert self.replica is not None
         request = caller.call.request
         assert isinstance(request, Get)
-        stoppable = self.stops_readers and not self._in_round and not self._world.is_nested
-        self._may_stop_reader = stoppable
+        keys = [request.key]
+        shortcut = partial(self._look_up, caller, keys)
+        with suppress(_ReaderDied):
+            found = self._proposer.linearize(lambda machine: machine.find_each(keys), lambda: caller, shortcut=shortcut)
+            if found is not None:
+                caller.respond(Served(found))
+
+    def _read_confirmed(self, confirmed: Confirmed, term: int) -> None:
+        with self._survived("stops"), suppress(_ReaderDied):
+            confirmed(term)
+
+    def _look_up(self, caller: WatchedCaller, keys: list[bytes], _: object, *, confirmed_in: int = 0) -> Found | None:
+        assert self.replica is not None
+        caller.path = CONFIRMED if confirmed_in else WITHOUT_LOCK
+        self._may_stop_reader = self.stops_readers and not self._in_round and not self._world.is_nested
         try:
-            found = self.replica.read_without_lock([request.key], self.clock.read, confirmed_in)
-        except _ReaderDied:
-            return
+            return self.replica.read_without_lock(keys, self.clock.read, confirmed_in)
         finally:
             self._may_stop_reader = False
-        if found is not None:
-            caller.path = CONFIRMED if confirmed_in else WITHOUT_LOCK
-            caller.respond(Served(found.values()[0]))
-        else:
-            self.bring(Query(lambda machine: machine.get(request.key), caller, confirmed_in=confirmed_in))
 
     def look(self) -> None:
         """A thread reads the state machine, and may be stopped here for any time."""
@@ -932,6 +940,8 @@ class Member:
         if isinstance(outcome, Applied):
             assert self.replica is not None
             self.checks.acknowledging(self.id, self.replica.machine.applied_index)
+        if isinstance(outcome, Served) and isinstance(caller.call.request, Get):
+            outcome = Served(outcome.value.values()[0])
         path = caller.path if isinstance(outcome, Served) else ""
         self._network.send(self.name, caller.client, Response(caller.call.number, outcome, path), self._latency)
 

@@ -171,8 +171,9 @@ class Proposer:
         # after it, as under the lease. Any state between its arrival and its response is linearizable.
         term = 0 if shortcut is None else self.host.serving_term
         early = shortcut(keys, confirmed_in=term) if shortcut is not None and term else None
-        if not self.host.confirm(partial(self._read_confirmed, read, waiter, keys, deadlines, shortcut, early, term)):
-            self.host.enqueue(Query(read, waiter, keys, deadlines))
+        go_on = partial(self._read_confirmed, read, waiter, keys, deadlines, shortcut, early, term)
+        if not self.host.confirm(go_on):
+            go_on(0)
         return None
 
     def _read_confirmed(
@@ -182,17 +183,24 @@ class Proposer:
         keys: Sequence[bytes],
         deadlines: Sequence[int],
         shortcut: Shortcut[Any] | None,
-        result: object,
+        early: object,
         read_in: int,
         term: int,
     ) -> None:
-        """`result` is what `shortcut` has read in the term `read_in`, or None. `term` is the confirmed term, or 0."""
-        if result is None or term != read_in:
-            result = shortcut(keys, confirmed_in=term) if shortcut is not None and term else None
-        if result is not None:
+        """`early` is what `shortcut` has read in the term `read_in`, or None. `term` is the confirmed term, or 0."""
+        if early is not None and term == read_in:
+            waiter.respond(Served(early))
+        elif term and shortcut is not None and (result := shortcut(keys, confirmed_in=term)) is not None:
             waiter.respond(Served(result))
         else:
-            self.host.enqueue(Query(read, waiter, keys, deadlines, term))
+            query = read if early is None else partial(self._early_or_read, early, read_in, read)
+            self.host.enqueue(Query(query, waiter, keys, deadlines, term))
+
+    def _early_or_read(
+        self, early: object, read_in: int, read: Callable[[StateMachine], Any], machine: StateMachine
+    ) -> object:
+        """The replica serves a query only after it has confirmed its present term."""
+        return early if self.host.serving_term == read_in else read(machine)
 
     def run_round(self) -> None:
         """Pass on the collected writes, and let the replica process all that this thread has queued. The event loops

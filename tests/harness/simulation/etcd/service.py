@@ -262,8 +262,7 @@ class Service:
 
     @property
     def serving_term(self) -> int:
-        quorum = self._replica.raft.read_quorum
-        return 0 if quorum is None else quorum.term
+        return self._member.serving_term
 
     def confirm(self, confirmed: Callable[[int], None]) -> bool:
         return self._member.confirm(partial(self._read_confirmed, confirmed))

@@ -43,6 +43,24 @@ def test_result_of_a_read_counts_only_if_its_own_term_is_confirmed(term, expecte
     assert [query.confirmed_in for query in queries] == ([] if expected else [0])
 
 
+@plain_only
+@pytest.mark.parametrize("asks", [True, False], ids=["question fails", "no question"])
+@pytest.mark.parametrize(("term", "expected"), [(3, "on arrival"), (4, "later")])
+def test_read_that_waits_for_heartbeats_keeps_its_result_within_the_term(asks, term, expected):
+    """Otherwise it could show a write that its client has sent after it."""
+    waiting, queries = [], []
+    host = SimpleNamespace(serving_term=3, confirm=lambda then: waiting.append(then) or asks, enqueue=queries.append)
+
+    def shortcut(keys, confirmed_in=0):
+        return "on arrival" if confirmed_in else None
+
+    assert Proposer(host, None, 10.0).linearize(lambda machine: "later", object, (), (), shortcut) is None
+    if asks:
+        waiting[0](0)
+    host.serving_term = term
+    assert [(query.confirmed_in, query.read(None)) for query in queries] == [(0, expected)]
+
+
 def test_follower_reads_only_when_it_has_applied_the_read_index():
     queries, asked = [], []
     host = SimpleNamespace(is_leader=False, submit=queries.append, is_batching=lambda: True)
