@@ -1,15 +1,17 @@
 """These tests run only if the command line names this folder or a part of it, since they need all cores."""
 
+from pathlib import Path
+
 import pytest
 
-from tests.harness.hosts.cache import HERE, NoHosts
+from tests.harness.hosts.cache import NoHosts
 from tests.harness.hosts.cluster import FORMS, Cluster
 from tests.harness.hosts.hosts import Network
 from tests.support.tiers import is_named
 
 
 def pytest_ignore_collect(config):
-    return None if is_named(HERE, config) else True
+    return None if is_named(Path(__file__).parent, config) else True
 
 
 def pytest_itemcollected(item):
