@@ -98,7 +98,7 @@ class Network:
         if request.call:  # a probe
             return ClientReply(id=request.id, results=[{}])
         results = self.server.apply(EntryKind.BATCH, request.batch)
-        return reply_with_results(request.id, {}, statuses_only=False, has_numbers=False, results=results)
+        return reply_with_results(request.id, {}, is_forwarded=False, has_numbers=False, results=results)
 
     def respond(self):
         if self.is_dead:
