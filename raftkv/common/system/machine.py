@@ -24,13 +24,13 @@ def machine_id() -> bytes:
 
 @cache
 def is_physical(root: Path = Path("/")) -> bool:
-    """Whether the machine is known to run without a hypervisor. Only Linux on x86 can tell.
+    """Whether the machine is known to run without a hypervisor. Only Linux on x86 can tell."""
+    return sys.platform == "linux" and _shows_no_hypervisor(root)
 
-    A hypervisor announces itself by a flag of the CPU. It can be told to hide that flag, so its clock source and the
-    name of its hardware count too. A sandbox such as gVisor lists no clock source.
-    """
-    if sys.platform != "linux":
-        return False
+
+def _shows_no_hypervisor(root: Path) -> bool:
+    """A hypervisor announces itself by a flag of the CPU. It can be told to hide that flag, so its clock source and the
+    name of its hardware count too. A sandbox such as gVisor lists no clock source."""
     flags = re.search(r"(?m)^flags\s*:(.*\bsse2\b.*)", _read(root / "proc/cpuinfo"))
     if flags is None or "hypervisor" in flags[1].split() or _read(root / "sys/hypervisor/type"):
         return False
