@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Collection
 from contextlib import AbstractContextManager
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -70,7 +71,7 @@ class Members:
     def open(self, id: int, listen: str = "") -> NodeRuntime:
         """Create a node without starting it. `listen`: where it listens, if not at its address."""
         fail = self.failures[id].append
-        sockets = bind_ports(self.config, listen or self.addresses[id])
+        sockets = bind_ports(replace(self.config, listen=listen), self.addresses[id])
         storage: LogStorage = Storage(
             self._directory / str(id), member_id=id, members=self.addresses, segment_bytes=self.config.segment_bytes
         )
