@@ -126,7 +126,8 @@ def test_older_cluster_is_upgraded_with_all_members_stopped_and_serves_with_a_ma
         client.put("k", "v", ttl=600)
         client.users.add_role("reader")
         with client.lock("lock"):
-            assert cluster.leader().status(60).state_version >= OLDEST_PEER_VERSION
+            leader = cluster.leader()
+            wait_until(lambda: leader.status(60).state_version >= OLDEST_PEER_VERSION, "a majority has raised it", 60)
         with Calls(cluster[2].address) as calls:
             assert calls.KV.Range(key=b"k").kvs[0].value == b"v"
 
