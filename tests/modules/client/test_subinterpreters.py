@@ -5,6 +5,7 @@ import sys
 
 import pytest
 
+from tests.support.compiled import IS_COMPILED
 from tests.support.long_tests import slow_test
 
 PROGRAM = """
@@ -26,5 +27,9 @@ with InterpreterPoolExecutor(1) as pool:
 @slow_test
 @pytest.mark.skipif(sys.version_info < (3, 14), reason="InterpreterPoolExecutor is new in Python 3.14")
 def test_client_says_why_it_cannot_run_in_an_isolated_subinterpreter():
-    output = subprocess.check_output([sys.executable, "-c", PROGRAM], text=True, timeout=50)
-    assert output.count("needs daemon threads, which this subinterpreter does not allow") == 2
+    done = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, timeout=50, check=False)
+    if IS_COMPILED:  # Python itself refuses the import
+        assert "does not support loading in subinterpreters" in done.stderr
+    else:
+        assert done.returncode == 0, done.stderr
+        assert done.stdout.count("needs daemon threads, which this subinterpreter does not allow") == 2
