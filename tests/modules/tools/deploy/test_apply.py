@@ -89,10 +89,10 @@ def test_steps_by_hand_log_in_as_the_ssh_user_and_use_sudo():
 @pytest.mark.parametrize(
     ("old", "new", "warns"),
     [
-        ("hub:5000/raftkv:1.10.0", "hub:5000/raftkv:v1.9.0", True),
-        ("raftkv:1.9.0", "raftkv:1.10.0", False),
-        ("raftkv:1.9.0", "raftkv:1.9", False),
-        ("raftkv:1.9.0", "ours:1.0.0", False),
+        ("hub:5000/raftkv:2.10.0", "hub:5000/raftkv:v2.9.0", True),
+        ("raftkv:2.9.0", "raftkv:2.10.0", False),
+        ("raftkv:2.9.0", "raftkv:2.9", False),
+        ("raftkv:2.9.0", "ours:1.0.0", False),
     ],
 )
 def test_plan_warns_if_the_tags_of_the_images_show_a_downgrade(old, new, warns, installed):
