@@ -344,7 +344,10 @@ class Http1Connection:
         release = partial(self._release, self._ticket)
         client = self.connection
         request = HttpRequest(method, path, query, body, headers, client.common_name, release, client.source)
-        response = self._response = Response(self, method == "HEAD", self._cors(request))
+        response = Response(self, method == "HEAD", self._cors(request))
+        with self._lock:
+            if self._http.our_state is not h11.ERROR:  # after `closed`, nothing would end this reference cycle
+                self._response = response
         self._handle(request, response)
         self._cancel_if_abandoned()
 

@@ -1,6 +1,7 @@
 """A connection that speaks HTTP/1.1."""
 
 import re
+import weakref
 from types import SimpleNamespace
 
 import pytest
@@ -77,6 +78,15 @@ def test_request_is_over_before_its_client_has_the_response(connection):
     """The client's next request may arrive at once, and must not be taken for the one that is over."""
     Http1Connection(connection, connection.respond).received(REQUEST % 1)
     assert connection.done[:2] == [True, False]
+
+
+def test_session_is_freed_if_its_client_disconnects_while_a_request_begins(connection):
+    """The thread that ends one response begins the next request, and another thread notices the disconnection."""
+    session = Http1Connection(connection, connection.respond, cors=lambda _: reference().closed() or ())
+    reference = weakref.ref(session)
+    session.received(REQUEST % 1)
+    del session
+    assert reference() is None
 
 
 def test_next_piece_may_be_sent_as_soon_as_one_has_been_taken(connection):
