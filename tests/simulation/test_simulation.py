@@ -12,6 +12,8 @@ import pytest
 
 from raftkv.core.replica.replica import Replica
 from raftkv.core.state.machine import StateMachine
+from raftkv.core.state.record import pack_head
+from raftkv.core.state.store import Found
 from tests.harness.linearizability.checker import check
 from tests.harness.simulation.clients import Client
 from tests.harness.simulation.plan import (
@@ -163,7 +165,7 @@ def test_an_endless_loop_in_a_member_is_noticed(monkeypatch: pytest.MonkeyPatch)
 @slow_test
 def test_a_history_that_is_not_linearizable_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     """Only clients see a wrong read, so only the end of the run notices it."""
-    monkeypatch.setattr(StateMachine, "get", lambda machine, key: b"of nobody")
+    monkeypatch.setattr(StateMachine, "find_each", lambda machine, keys: Found([pack_head(0, 0, 1) + b"of nobody"], 9))
     lines: list[str] = []
     violation = simulate(5, lines.append).violation
     assert "is not linearizable" in violation
