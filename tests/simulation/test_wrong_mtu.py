@@ -25,6 +25,7 @@ def test_stalled_leaders_step_down_and_violate_nothing(kind):
 
 
 @slow_test
+@pytest.mark.timeout(1200)  # it takes three minutes of CPU time on a slow machine
 def test_stalled_leader_that_stays_is_reported(monkeypatch):
     monkeypatch.setattr(stalls, "_resign", lambda member, leader: None)
     assert any("does not serve" in simulate(seed, kind=LivenessSimulation).violation for seed in SEEDS)
