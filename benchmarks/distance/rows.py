@@ -81,7 +81,7 @@ class Bench:
 
     def latency(self, call: Callable[[Bench, int], grpc.Future], place: int) -> float:
         member, times = self._members()[place], []
-        while len(times) < 3 or (sum(times) < 1.0 and len(times) < 200):
+        while len(times) < 11 or (sum(times) < 1.0 and len(times) < 200):
             began = time.monotonic()
             call(self, member).result()
             times.append(time.monotonic() - began)
