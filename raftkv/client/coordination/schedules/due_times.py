@@ -6,6 +6,7 @@ import hashlib
 from contextlib import suppress
 from datetime import datetime, tzinfo
 from datetime import timezone as fixed_offset
+from itertools import takewhile
 
 from raftkv.client.arguments import check_type
 from raftkv.client.coordination.schedules.cron_syntax import drop_needless_steps, excerpt, refusal, translate
@@ -21,8 +22,11 @@ class DueTimes:
         check_type("expression", expression, str)
         self.expression = expression
         fields = translate(expression)
-        self._fields = drop_needless_steps(fields)
-        self.has_seconds = len(self._fields.split()) == 6
+        words = drop_needless_steps(fields).split()
+        self.has_seconds = len(words) == 6
+        # cronsim handles daylight saving time only for five fields, so it gets the seconds separately.
+        seconds = words.pop(0) if self.has_seconds else "0"
+        self._minutes = " ".join(words)
         self._zone = _zone_of(timezone)
         self.zone_name = str(self._zone)
         canonical = " ".join([*fields.upper().split(), self.zone_name])
@@ -30,6 +34,8 @@ class DueTimes:
         """Identifies the expression and the zone, whatever their spacing and letter case."""
         self._iterate = CronSim
         try:
+            from_midnight = CronSim(f"{seconds} * * * * *", datetime(2000, 1, 1, 23, 59, 59, tzinfo=fixed_offset.utc))
+            self._seconds = [due.second for due in takewhile(lambda due: due.minute == 0, from_midnight)]
             self.next_after(now)
         except WrongValue:
             raise
@@ -38,9 +44,11 @@ class DueTimes:
 
     def next_after(self, time: float) -> int:
         """Return the first due time after this time."""
-        for due in self._iterate(self._fields, datetime.fromtimestamp(int(time), self._zone)):
-            if due.timestamp() > time:  # in an hour that is repeated, cronsim may return a time of its first pass
-                return int(due.timestamp())
+        # In an hour that is repeated, cronsim may return a time of its first pass.
+        for minute in self._iterate(self._minutes, datetime.fromtimestamp(int(time) - self._seconds[-1], self._zone)):
+            for second in self._seconds:
+                if (due := int(minute.timestamp()) + second) > time:
+                    return due
         raise WrongValue(f"the cron expression {excerpt(self.expression)} never matches")
 
     def latest_between(self, after: float, until: float) -> int | None:
