@@ -1,5 +1,5 @@
 """What a node knows of the jobs and keys of contrib/celery, for its figures of a queue and its count of leases, and
-what IMPORT knows of them. No result of the state machine depends on it."""
+what the commands know of them. No result of the state machine depends on it."""
 
 from __future__ import annotations
 
@@ -71,6 +71,12 @@ def is_message(value: bytes) -> bool:
     return b'"delivery_info"' in value[-_HEADER_BYTES:] or POINTER.fullmatch(value) is not None
 
 
+def pieces_prefix(name: bytes) -> bytes:
+    """The prefix of the pieces of a queue's large messages; empty unless the queue's name looks like Celery's."""
+    prefix, is_found, queue = name.partition(_QUEUES)
+    return b"%spieces/%s/" % (prefix, quote(queue, safe="").encode()) if is_found else b""
+
+
 def piece_keys(prefix: bytes, value: bytes | None, start: int = 0) -> list[bytes]:
     """The keys of a pointer's pieces, from this index on; none for any other value."""
     match = POINTER.fullmatch(value or b"")
@@ -102,9 +108,8 @@ def task_of(name: bytes, value: bytes, get: Callable[[bytes], bytes | None]) -> 
 
 def _end_of_message(name: bytes, value: bytes, get: Callable[[bytes], bytes | None]) -> bytes:
     """Return the part of a message that has its headers; empty if the job is not one of Celery."""
-    prefix, is_found, queue = name.partition(_QUEUES)
-    if not is_found:
+    if not (prefix := pieces_prefix(name)):
         return b""
-    if pieces := piece_keys(b"%spieces/%s/" % (prefix, quote(queue, safe="").encode()), value, -2):
+    if pieces := piece_keys(prefix, value, -2):
         value = b"".join([get(key) or b"" for key in pieces])
     return value[-_HEADER_BYTES:] if is_message(value) else b""

@@ -1,10 +1,12 @@
-"""An operator cancels, retries or releases a message that a consumer holds."""
+"""An operator cancels, discards, retries or releases a message."""
 
 import pytest
 from kombu import Queue
 
+from raftkv.common.protocol.queue_keys import FAILED, JOBS
+from raftkv.tools.shell.commands.celery_pieces import deleting_pieces
 from raftkv.tools.shell.commands.interventions import cancel_by_force, release
-from raftkv.tools.shell.commands.queues import queues, retry
+from raftkv.tools.shell.commands.queues import cancel, discard, queues, retry
 from tests.modules.contrib.celery.conftest import jobs
 from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
@@ -32,6 +34,53 @@ def test_cancelled_task_reaches_the_same_consumer_again(app, connection, client,
     assert bool(client.keys(f"{prefix}pieces/")) == (size > 10)
     second.ack()
     wait_until(lambda: not client.keys(name) + client.keys(f"{prefix}pieces/"), "the job and its pieces are deleted")
+
+
+def send_large(app, client, name):
+    """Return the id of a new job whose message is stored in pieces."""
+    before = set(client.keys(name + JOBS))
+    app.tasks["echo"].delay("x" * (1 << 20))
+    [key] = set(client.keys(name + JOBS)) - before
+    return key.removeprefix(name + JOBS)
+
+
+def ids_with_pieces(client, prefix):
+    return {key.split(b"/")[-2] for key in client.keys(f"{prefix}pieces/")}
+
+
+def test_deleted_jobs_lose_their_pieces_and_the_others_keep_theirs(app, connection, client, prefix):
+    name = f"{prefix}queues/celery".encode()
+    cancelled, named, other, waiting = (send_large(app, client, name) for _ in range(4))
+    assert cancel(client, name, named, force=True)
+    assert cancel(client, name, other, force=True)
+    assert not cancel(client, name, named)
+    assert discard(client, name, waiting) == 0
+    assert ids_with_pieces(client, prefix) == {cancelled, named, other, waiting}
+
+    assert cancel(client, name, cancelled)
+    assert ids_with_pieces(client, prefix) == {named, other, waiting}
+    assert discard(client, name, named) == 1
+    assert ids_with_pieces(client, prefix) == {other, waiting}
+    assert discard(client, name, all=True) == 1
+    assert ids_with_pieces(client, prefix) == {waiting}
+    assert Queue("celery")(connection).get().decode()[0] == ["x" * (1 << 20)]
+
+
+def test_job_that_is_retried_during_a_discard_keeps_its_pieces(app, client, prefix):
+    name = f"{prefix}queues/celery".encode()
+    id = send_large(app, client, name)
+    assert cancel(client, name, id, force=True)
+    with deleting_pieces(client, name, FAILED, []):
+        assert retry(client, name, id) == 1
+    assert ids_with_pieces(client, prefix) == {id}
+
+
+def test_keys_that_only_look_like_pieces_are_kept(client, prefix):
+    name, id = f"{prefix}queues/videos".encode(), "0" * 32
+    client.set(f"{prefix}pieces/videos/{id}/0", "a program's own data")
+    client.queue(name).put("convert", id=id)
+    assert cancel(client, name, id.encode())
+    assert ids_with_pieces(client, prefix) == {id.encode()}
 
 
 @slow_test
