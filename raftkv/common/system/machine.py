@@ -18,8 +18,13 @@ _VIRTUAL_HARDWARE: Final = re.compile("QEMU|KVM|Bochs|Xen|VMware|Virtual|Paralle
 def machine_id() -> bytes:
     """Return an id that is equal for all processes of a machine. On Linux, its containers have the same id, and its
     clones have others."""
-    name = _read(Path("/proc/sys/kernel/random/boot_id")) or socket.gethostname()
+    name = boot_id() or socket.gethostname()
     return hashlib.sha256(name.encode(errors="replace")).digest()[:8]
+
+
+def boot_id() -> str:
+    """Return the random id that Linux has drawn at its start; empty on other systems."""
+    return read_kernel_file(Path("/proc/sys/kernel/random/boot_id"))
 
 
 @cache
@@ -31,16 +36,16 @@ def is_physical(root: Path = Path("/")) -> bool:
 def _shows_no_hypervisor(root: Path) -> bool:
     """A hypervisor announces itself by a flag of the CPU. It can be told to hide that flag, so its clock source and the
     name of its hardware count too. A sandbox such as gVisor lists no clock source."""
-    flags = re.search(r"(?m)^flags\s*:(.*\bsse2\b.*)", _read(root / "proc/cpuinfo"))
-    if flags is None or "hypervisor" in flags[1].split() or _read(root / "sys/hypervisor/type"):
+    flags = re.search(r"(?m)^flags\s*:(.*\bsse2\b.*)", read_kernel_file(root / "proc/cpuinfo"))
+    if flags is None or "hypervisor" in flags[1].split() or read_kernel_file(root / "sys/hypervisor/type"):
         return False
-    clocks = _read(root / "sys/devices/system/clocksource/clocksource0/available_clocksource")
-    hardware = _read(root / "sys/class/dmi/id/sys_vendor") + _read(root / "sys/class/dmi/id/product_name")
+    clocks = read_kernel_file(root / "sys/devices/system/clocksource/clocksource0/available_clocksource")
+    hardware = "".join(read_kernel_file(root / "sys/class/dmi/id" / name) for name in ("sys_vendor", "product_name"))
     return bool(clocks) and not _VIRTUAL_CLOCK.search(clocks) and not _VIRTUAL_HARDWARE.search(hardware)
 
 
-def _read(path: Path) -> str:
-    """Return the text of a file of the kernel; empty if it can't be read."""
+def read_kernel_file(path: Path) -> str:
+    """Return the text of a file in /proc or /sys; empty if it can't be read."""
     try:
         return path.read_text(encoding="ascii", errors="replace")
     except OSError:

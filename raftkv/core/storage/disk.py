@@ -24,6 +24,7 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Final, Protocol, TypeVar
 
+from raftkv.common.system import machine
 from raftkv.core.storage.interface import Damaged, FileSystem, StorageError
 from raftkv.core.storage.open_directory import OpenDirectory
 
@@ -138,13 +139,6 @@ _FS_IOC_FSGETXATTR: Final = 0x801C581F
 """Linux's request for a file's `struct fsxattr`, which has 28 bytes."""
 
 
-def _read_system_file(path: str) -> str:
-    try:
-        return Path(path).read_text(errors="replace")
-    except OSError:
-        return ""
-
-
 def _project_of(directory: str) -> int:
     """Return the directory's project id on XFS or ext4; 0 if it has none. Each project's quota is a space of its own.
     Some volumes of Kubernetes are such projects."""
@@ -161,7 +155,7 @@ def _project_of(directory: str) -> int:
 def _is_in_memory(device: int) -> bool:
     """Whether the file system with this device number is a tmpfs or a ramfs."""
     if sys.platform == "linux":
-        for line in _read_system_file("/proc/self/mountinfo").splitlines():
+        for line in machine.read_kernel_file(Path("/proc/self/mountinfo")).splitlines():
             mount, _, source = line.partition(" - ")
             if mount.split()[2:3] == [f"{os.major(device)}:{os.minor(device)}"]:
                 return source.startswith(("tmpfs ", "ramfs "))
@@ -412,7 +406,7 @@ class OsDisk:
             return FileSystem()
         # All containers of a machine see the same boot id and the same device numbers. Cloned machines have equal
         # device numbers and may have equal names, but their boot ids differ.
-        boot_id = _read_system_file("/proc/sys/kernel/random/boot_id")
+        boot_id = machine.boot_id()
         name = f"{boot_id or platform.node()} {device} {_project_of(directory)}"
         id = hashlib.sha256(name.encode(errors="replace")).digest()[:8]
         return FileSystem(id, is_id_unique=bool(boot_id), is_in_memory=_is_in_memory(device))

@@ -11,6 +11,7 @@ from pathlib import Path, PurePosixPath
 
 import pytest
 
+from raftkv.common.system import machine
 from raftkv.core.storage import disk as disk_module
 from raftkv.core.storage.disk import OsDisk, replace_file, share_access
 from tests.support.memory_disk import MemoryDisk
@@ -286,9 +287,9 @@ def test_directories_have_the_same_id_only_on_the_same_file_system_of_the_same_b
     assert found.is_id_unique
     assert OsDisk().file_system(str(tmp_path / "inner")) == found
     assert OsDisk().file_system("/proc").id != found.id
-    monkeypatch.setattr(disk_module, "_read_system_file", lambda _: "the boot id of a clone")
+    monkeypatch.setattr(machine, "read_kernel_file", lambda _: "the boot id of a clone")
     assert OsDisk().file_system(str(tmp_path)).id != found.id
-    monkeypatch.setattr(disk_module, "_read_system_file", lambda _: "")
+    monkeypatch.setattr(machine, "read_kernel_file", lambda _: "")
     assert not OsDisk().file_system(str(tmp_path)).is_id_unique
 
 
@@ -297,7 +298,7 @@ def test_directories_have_the_same_id_only_on_the_same_file_system_of_the_same_b
 def test_a_tmpfs_is_recognized(tmp_path, monkeypatch, kind):
     device = tmp_path.stat().st_dev
     own = f"2 1 {os.major(device)}:{os.minor(device)} / /data rw shared:1 - {kind} none rw"
-    monkeypatch.setattr(disk_module, "_read_system_file", lambda _: f"1 0 999:1 / /run rw - tmpfs none rw\n{own}\n")
+    monkeypatch.setattr(machine, "read_kernel_file", lambda _: f"1 0 999:1 / /run rw - tmpfs none rw\n{own}\n")
     assert OsDisk().file_system(str(tmp_path)).is_in_memory == (kind == "tmpfs")
 
 
