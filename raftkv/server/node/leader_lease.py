@@ -35,17 +35,18 @@ class LeaseGuard:
         self._raft = raft
         self._peers = peers
         self._needs_one_machine = config.leases == "auto" and not machine.is_physical()
-        self.membership: Membership | None = None
-        self.remote_peer = 0
+        self._membership: Membership | None = None
+        self._remote_peer = 0
         """These two are the values of the `PeerRegistry` at the last review."""
         self._logged_reason = ""
         self._check()
 
     def review(self) -> None:
-        """Call this after each round that ends with another `membership` or `remote_peer` in the registry. A new member
-        begins as a learner, so it gets its vote only in a later round."""
-        self.membership = self._peers.membership
-        self.remote_peer = self._peers.remote_peer  # before the check, since another thread sets it
+        """Call this after each round. A new member begins as a learner, so it gets its vote only in a later round."""
+        if self._membership is self._peers.membership and self._remote_peer == self._peers.remote_peer:
+            return
+        self._membership = self._peers.membership
+        self._remote_peer = self._peers.remote_peer  # before the check, since another thread sets it
         self._check()
         config = self._raft.config
         if config.lease_reason != self._logged_reason:

@@ -114,9 +114,7 @@ class Rounds:
             self._repeated_limit = limit
             raft.set_term_settings(first_settings(self.config, self.nonce, limit))
         peers.follow_configuration()
-        guard = self._lease_guard
-        if guard.membership is not peers.membership or guard.remote_peer != peers.remote_peer:
-            guard.review()
+        self._lease_guard.review()
         self.founding.learn_cluster()
         if now >= self._ping_at:
             self._ping_at = now + PING_INTERVAL_S
