@@ -1,6 +1,5 @@
 """Real file systems in files, whose power a test can cut. They need Linux, root and loop devices."""
 
-import fcntl
 import os
 import shutil
 import struct
@@ -45,6 +44,8 @@ class LoopDisk:
 
         The ioctl stops whichever file system has the descriptor, and without the mount that is the machine's own. So
         the descriptor itself is checked, since a path could change its meaning after the check."""
+        import fcntl  # Windows lacks it, and runs other tests of the modules that import this one
+
         descriptor = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
         try:
             self._require_own(os.fstat(descriptor).st_dev)
@@ -63,7 +64,7 @@ class LoopDisk:
 @contextmanager
 def loop_disk(directory, kind="ext4", megabytes=320):
     """`directory` must be new, so the image is never another's file. XFS needs 300 MB."""
-    if os.geteuid() or not os.access("/dev/loop-control", os.W_OK) or not shutil.which(f"mkfs.{kind}"):
+    if not os.access("/dev/loop-control", os.W_OK) or os.geteuid() or not shutil.which(f"mkfs.{kind}"):
         pytest.skip(f"needs root, loop devices and mkfs.{kind}")
     directory.mkdir(0o700)
     disk = LoopDisk(directory.resolve(), kind)

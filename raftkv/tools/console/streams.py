@@ -53,7 +53,7 @@ def has_all_arrived(source: TextIO) -> bool:
             return True
     except io.UnsupportedOperation:  # it has no descriptor
         return source.seekable()
-    if not hasattr(select, "poll"):  # on Windows
+    if sys.platform == "win32":  # it has no poll
         return False
     ends = select.poll()
     ends.register(source.fileno(), select.POLLIN)
