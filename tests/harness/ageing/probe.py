@@ -2,7 +2,7 @@
 
     python -m tests.harness.ageing.probe [ARGUMENT ...]       runs a node with a probe
 
-The probe imports no part of the package, and so works with any release, and with the compiled form. It needs Linux.
+The probe knows only names of the package, and so works with the compiled form too. It needs Linux.
 """
 
 import gc
