@@ -44,11 +44,14 @@ class DueTimes:
 
     def next_after(self, time: float) -> int:
         """Return the first due time after this time."""
-        # In an hour that is repeated, cronsim may return a time of its first pass.
-        for minute in self._iterate(self._minutes, datetime.fromtimestamp(int(time) - self._seconds[-1], self._zone)):
+        start = int(time) - self._seconds[-1]
+        while minute := next(self._iterate(self._minutes, datetime.fromtimestamp(start, self._zone)), None):
             for second in self._seconds:
                 if (due := int(minute.timestamp()) + second) > time:
                     return due
+            # In an hour that is repeated, cronsim may return a time of its first pass. Its iteration would even do that
+            # for ever if the clocks change within an hour, so begin a new one.
+            start += 60
         raise WrongValue(f"the cron expression {excerpt(self.expression)} never matches")
 
     def latest_between(self, after: float, until: float) -> int | None:

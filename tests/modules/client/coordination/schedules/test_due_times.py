@@ -57,6 +57,13 @@ def test_range_of_one_value_with_a_step_means_that_value(expression, meaning):
         due = times.next_after(due)
 
 
+def test_schedule_goes_on_if_the_clocks_go_back_within_an_hour():
+    """They go back from 03:45 to 02:45 there."""
+    last = datetime.fromisoformat("2027-04-04 03:44+13:45").timestamp()
+    times = DueTimes("* 3 * * *", "Pacific/Chatham", last)
+    assert last < times.next_after(last) < last + 3600
+
+
 def test_span_includes_only_its_end():
     times = DueTimes("* * * * *", "UTC", 0)
     assert times.latest_between(60, 119.9) is None
