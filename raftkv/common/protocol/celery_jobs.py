@@ -73,7 +73,7 @@ def is_message(value: bytes) -> bool:
 
 def pieces_prefix(name: bytes) -> bytes:
     """The prefix of the pieces of a queue's large messages; empty unless the queue's name looks like Celery's."""
-    prefix, is_found, queue = name.partition(_QUEUES)
+    prefix, is_found, queue = name.rpartition(_QUEUES)
     return b"%spieces/%s/" % (prefix, quote(queue, safe="").encode()) if is_found else b""
 
 

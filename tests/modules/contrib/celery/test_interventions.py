@@ -66,6 +66,13 @@ def test_deleted_jobs_lose_their_pieces_and_the_others_keep_theirs(app, connecti
     assert Queue("celery")(connection).get().decode()[0] == ["x" * (1 << 20)]
 
 
+@pytest.mark.parametrize("prefix", ["myqueues/"])
+def test_pieces_are_found_under_a_prefix_that_ends_like_the_queues(app, client, prefix):
+    name = f"{prefix}queues/celery".encode()
+    assert cancel(client, name, send_large(app, client, name))
+    assert not ids_with_pieces(client, prefix)
+
+
 def test_job_that_is_retried_during_a_discard_keeps_its_pieces(app, client, prefix):
     name = f"{prefix}queues/celery".encode()
     id = send_large(app, client, name)
