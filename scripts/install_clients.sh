@@ -145,7 +145,7 @@ python_client etcd3gw 'etcd3gw>=2.7'
 python_client reflection grpcio-reflection grpcio-health-checking
 
 node_packages=(etcd3 @grpc/grpc-js axe-core)
-node_versions=(etcd3@1.1.2 @grpc/grpc-js@1.14.7 axe-core@4.14.1)
+node_versions=(etcd3@1.1.2 @grpc/grpc-js@1.14.7 axe-core@4.14.2)
 [ "${UNPINNED:-}" != 1 ] || node_versions=("${node_versions[@]%%.*}") # the newest of each major version
 if [ "$(cd "$place/node_modules" 2>/dev/null && ls -d "${node_packages[@]}" 2>/dev/null | wc -l)" != 3 ]; then
     npm install --silent --no-audit --no-fund --fetch-retries 1 --fetch-timeout 30000 --prefix "$place" \

@@ -35,7 +35,7 @@ __all__ = [
 ]
 
 SWITCH = "RAFTKV_COMPILE"
-_COMPILER = ["mypy==2.5.0", "types-protobuf==7.37.0.20261218"]
+_COMPILER = ["mypy==2.5.0", "types-protobuf==7.37.0.20261227"]
 """Pinned: the code that mypyc generates, and the source that it accepts, change with its version and with the stubs."""
 _WANTED = os.environ.pop(SWITCH, "") or "no"
 """Taken out of the environment, because setup.py runs in each step of a build, and must compile only in the last."""
