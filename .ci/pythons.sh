@@ -2,8 +2,7 @@
 # shellcheck shell=bash disable=SC2034,SC2154
 
 oldest_version=$(oldest_python_version)
-image_version=$(sed -n 's/^ARG PYTHON=//p' "$root/deploy/Dockerfile")
-newest_version=3.15
+image_version=$(sed -n 's/^ARG PYTHON=//p' "$root/deploy/Dockerfile") # the newest
 
 # is_python VERSION PROGRAM: whether the program starts, has this version, and can make environments.
 is_python() {

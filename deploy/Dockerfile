@@ -1,5 +1,5 @@
 # One node of raftkv. From the root of the repository: docker build -f deploy/Dockerfile -t raftkv .
-ARG PYTHON=3.14
+ARG PYTHON=3.15
 
 # The full image has a C compiler.
 FROM python:${PYTHON} AS build

@@ -10,7 +10,7 @@ _OLDEST = (3, 10)
 if sys.version_info < _OLDEST:
     sys.exit(
         f"raftkv needs Python {_OLDEST[0]}.{_OLDEST[1]} or newer, but {sys.executable} is Python "
-        f"{sys.version_info[0]}.{sys.version_info[1]}: run this with a newer one, such as python3.14"
+        f"{sys.version_info[0]}.{sys.version_info[1]}: run this with a newer one, such as python3.15"
     )
 else:
     from raftkv.common.system.packages import allow_fallbacks

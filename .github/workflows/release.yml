@@ -50,7 +50,7 @@ jobs:
           name: source
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.14"
+          python-version: "3.15"
       - run: python -m pip install cibuildwheel==4.4.0
       # Building from the source package also shows that it is complete.
       - run: python -m cibuildwheel --output-dir wheels raftkv-*.tar.gz

@@ -37,13 +37,15 @@ jobs:
           fetch-depth: 0 # with the tags; .ci/run fails without the released commits
           persist-credentials: false
       - run: git config --global --add safe.directory '*' # the checkout belongs to another user
-      - run: apt-get update && apt-get install -y --no-install-recommends npm
+      - uses: actions/setup-node@v6
+        with:
+          node-version: "26"
       - uses: mamba-org/setup-micromamba@v3 # installs the Pythons, and what Debian does not package
       - run: .ci/run ${{ inputs.part }}
         env:
           UNPINNED: ${{ inputs.unpinned && '1' || '' }}
 
-  # The README's commands on the other Pythons. Without root rights, the tests of file permissions run too.
+  # The README's commands on the later Pythons. Without root rights, the tests of file permissions run too.
   quick:
     name: Python ${{ matrix.python }}
     if: ${{ !inputs.part || inputs.part == 'basics' }}
@@ -52,7 +54,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.12", "3.13", "3.14"]
+        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
     steps:
       - uses: actions/checkout@v5
         with:
@@ -72,7 +74,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.12", "3.14"]
+        python: ["3.12", "3.15"]
     steps:
       - uses: actions/checkout@v5
         with:
@@ -95,7 +97,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.14"
+          python-version: "3.15"
       - run: scripts/start_cluster.sh && scripts/stop_cluster.sh
       - run: scripts/test.sh
       - name: The fixtures and Unix sockets

@@ -15,8 +15,7 @@ jobs:
       fail-fast: false
       matrix:
         part: [basics, long-1, long-2, long-3, faults, hosts-1, hosts-2, hosts-3, hosts-4, vm, ageing,
-               newest-1, newest-2, oldest-1, oldest-2, packages, compiled, windows, simulator, liveness, random,
-               mutants-1, mutants-2]
+               oldest-1, oldest-2, packages, compiled, windows, simulator, liveness, random, mutants-1, mutants-2]
     uses: ./.github/workflows/tests.yml
     with:
       part: ${{ matrix.part }}

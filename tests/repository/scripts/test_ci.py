@@ -68,7 +68,7 @@ class Machine:
             shutil.copy(ROOT / name, self.clone / name)
         script(self.clone / "deploy/Dockerfile", "ARG PYTHON=3.13")
         run(["git", "init"], self.clone)
-        for version in ("3.10", "3.13", "3.15"):
+        for version in ("3.10", "3.13"):
             python(home / "conda" / version, version)
         script(self.programs / "micromamba", MICROMAMBA)
         for name in STAND_INS.split():
@@ -89,13 +89,13 @@ def machine(tmp_path):
     return Machine(tmp_path)
 
 
-def test_it_uses_the_python_of_the_image_and_runs_the_readme_on_the_oldest_and_the_newest(machine):
+def test_it_uses_the_python_of_the_image_and_runs_the_readme_on_the_oldest(machine):
     python(machine.clone / ".venv/bin/python", "3.11")
     done = machine.run()
     assert (done.status, done.stdout.splitlines()[-1]) == (0, "== all is well"), done
     assert run([str(machine.clone / ".venv/bin/python"), "-c", "print"], machine.home).stdout == "3.13\n"
     assert [line for line in machine.commands() if not line.startswith("3.13 ")] == [
-        f"{version} {name}.sh" for version in ("3.15", "3.10") for name in ("start_cluster", "stop_cluster", "test")
+        f"3.10 {name}.sh" for name in ("start_cluster", "stop_cluster", "test")
     ]
     listed = re.findall(r"tests/[\w/.]+", " ".join(machine.commands()))
     assert [path for path in listed if not (ROOT / path).exists()] == []
@@ -103,7 +103,6 @@ def test_it_uses_the_python_of_the_image_and_runs_the_readme_on_the_oldest_and_t
 
 def test_only_pythons_that_do_not_start_from_path_are_installed_and_only_once(machine):
     python(machine.programs / "python3", "3.13")
-    python(machine.programs / "python3.15", "3.15")
     script(machine.programs / "python3.10", "exit 127")
     assert re.findall(r"installing Python (\S+)", machine.run().stderr) == ["3.10"]
     (machine.programs / "micromamba").unlink()
@@ -115,12 +114,12 @@ def test_a_machine_that_cannot_get_a_python_is_told_what_is_missing(machine):
     assert_one_line(machine.run(), 1, "put python3.13 or micromamba on PATH")
 
 
-def test_all_stages_run_and_the_last_line_names_those_that_failed(machine):
-    done = machine.run(failing="mypy|3.15 start_cluster|3.10 test")
-    readme = "the README's commands on Python"
+@pytest.mark.parametrize("script", ["start_cluster", "test"])
+def test_all_stages_run_and_the_last_line_names_those_that_failed(machine, script):
+    done = machine.run(failing=f"mypy|3.10 {script}")
     assert (done.status, done.stdout.splitlines()[-1]) == (
         1,
-        f"== FAILED: mypy and the manual; mypy for macOS; {readme} 3.15; {readme} 3.10",
+        "== FAILED: mypy and the manual; mypy for macOS; the README's commands on Python 3.10",
     )
 
 
@@ -200,18 +199,16 @@ def test_the_weekly_parts_together_run_the_long_form_of_every_test_once(machine,
     assert named == {f"tests/{name}" for name in expected}, "use a marker"
 
 
-@pytest.mark.parametrize("version", ["3.10", "3.15"])
-def test_all_parts_run_the_usual_tests_once_on_another_python(machine, selected, version):
+def test_all_parts_run_the_usual_tests_once_on_the_oldest_python(machine, selected):
     assert machine.run("--all").status == 0
-    usual, long = selected(machine, version), selected(machine, f"{version} long")
+    usual, long = selected(machine, "3.10"), selected(machine, "3.10 long")
     assert {*usual, *long} == {test for test in WITHOUT_HOSTS if "::test_long" not in test or "packaging" in test}
     assert {*usual.values(), *long.values()} == {1}
 
 
-@pytest.mark.parametrize("version", ["3.10", "3.15"])
-def test_a_release_runs_only_the_clients_slow_tests_on_another_python(machine, selected, version):
+def test_a_release_runs_only_the_clients_slow_tests_on_the_oldest_python(machine, selected):
     assert machine.run("--release").status == 0
-    usual, long = selected(machine, version), selected(machine, f"{version} long")
+    usual, long = selected(machine, "3.10"), selected(machine, "3.10 long")
     expected = "packaging|client.*::test_slow|::test_(unmarked|quick|merge)"
     assert {*usual, *long} == {test for test in WITHOUT_HOSTS if re.search(expected, test)}
     assert {*usual.values(), *long.values()} == {1}
@@ -229,7 +226,7 @@ def test_a_release_begins_with_the_compiled_form_and_omits_nothing_on_the_python
 
 
 @pytest.mark.parametrize("failing", ["-m not", "-m alone", "tests/modules/client"])
-def test_each_command_fails_the_short_part_of_another_python(machine, failing):
+def test_each_command_fails_the_short_part_of_the_oldest_python(machine, failing):
     done = machine.run("oldest_short", failing=failing)
     assert (done.status, done.stdout.splitlines()[-1]) == (1, "== FAILED: short tests on Python 3.10")
 
@@ -258,20 +255,19 @@ def test_the_weekly_workflow_and_the_help_have_all_parts(machine):
         f"{name}-{n + 1}" if last else name for name, last in listed for n in range(int(last or 1))
     ] == weekly_parts()
     defined = re.findall(r"^part_(\w+)", (ROOT / ".ci/run").read_text(), re.M)
-    assert sorted(defined) == sorted(["merge", *names, "newest_short", "oldest_short"])
+    assert sorted(defined) == sorted(["merge", *names, "oldest_short"])
 
 
 @pytest.mark.parametrize("failing", ["-m not", "-m alone"])
-def test_either_half_fails_the_part_of_another_python(machine, failing):
+def test_either_half_fails_the_part_of_the_oldest_python(machine, failing):
     done = machine.run("oldest-1", failing=failing)
     assert (done.status, done.stdout.splitlines()[-1]) == (1, "== FAILED: tests on Python 3.10, 1/2")
 
 
-@pytest.mark.parametrize("part", ["oldest", "newest"])
-def test_the_part_of_another_python_has_the_installed_programs(machine, part):
+def test_the_part_of_the_oldest_python_has_the_installed_programs(machine):
     script(machine.clone / ".venv-clients/etcd", "")
     script(machine.clone / "scripts/test.sh", ".venv-clients/etcd")
-    assert machine.run(part).status == 0
+    assert machine.run("oldest").status == 0
     assert (machine.clone / ".venv-clients/etcd").exists()
 
 
@@ -295,7 +291,7 @@ def test_one_weekly_job_runs_the_checks_of_a_merge_with_the_newest_versions(mach
 
 
 def test_wheels_are_built_up_to_the_newest_python():
-    [newest] = re.findall(r"newest_version=3\.(\d+)", (ROOT / ".ci/pythons.sh").read_text())
+    [newest] = re.findall(r"ARG PYTHON=3\.(\d+)", (ROOT / "deploy/Dockerfile").read_text())
     [built] = re.findall(r"CIBW_BUILD: (.*)", (WORKFLOWS / "release.yml").read_text())
     assert [minor for minor in range(10, int(newest) + 1) if not fnmatch(f"cp3{minor}-macosx_arm64", built)] == []
 
