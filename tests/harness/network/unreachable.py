@@ -110,6 +110,8 @@ def deleted_record(cluster):
 
 def _expect_handover(cluster):
     began = time.monotonic()
+    # After many lookups in a row, a process reuses the last response for two seconds, also for a deleted record.
+    wait_until(lambda: not cluster.writes("before"), "the fault stops the writes", 5)
     assert cluster.writes("again", timeout=30)
     print(f"writes have resumed after {time.monotonic() - began:.1f} s")
     assert time.monotonic() - began > 10
