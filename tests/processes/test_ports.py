@@ -21,6 +21,12 @@ from tests.support.rolling import Writers, takes_over
 pytestmark = long_test
 
 
+def tls_settings(authority):
+    """For clients without certificates."""
+    cert, key = authority.issue("node")
+    return {"TLS_CERT": cert, "TLS_KEY": key, "TLS_CA": authority.ca, "CLIENT_CERTS": "optional"}
+
+
 def launch(node, **settings):
     file = node.data_dir.with_suffix(".ini")
     write_config(file, settings)
@@ -42,8 +48,7 @@ def restart(node, client, **settings):
 @pytest.mark.parametrize("has_tls", [False, True])
 def test_members_move_to_ports_of_their_own_while_clients_write(tmp_path, has_tls):
     authority = Authority(tmp_path)
-    cert, key = authority.issue("node")
-    tls = {"TLS_CERT": cert, "TLS_KEY": key, "TLS_CA": authority.ca} if has_tls else {}
+    tls = tls_settings(authority) if has_tls else {}
     with Cluster(tmp_path, 3, tls, is_forked=True) as cluster:
         cluster.ca = authority.ca if has_tls else None
         cluster.start()
@@ -77,8 +82,7 @@ def test_clients_move_to_ports_of_their_own_while_they_write(tmp_path):
 
 def test_member_with_its_own_port_works_with_members_of_the_last_release(tmp_path):
     authority, [address] = Authority(tmp_path), free_addresses(1)
-    cert, key = authority.issue("node")
-    tls = {"TLS_CERT": cert, "TLS_KEY": key, "TLS_CA": authority.ca, "PEER_TLS_NAME": "localhost"}
+    tls = {**tls_settings(authority), "PEER_TLS_NAME": "localhost"}
     with Cluster(tmp_path, 2, tls) as cluster, Client([address], 30, ca=authority.ca) as client:
         present, cluster.ca = cluster.program, authority.ca
         cluster.program = [str(program_of(LAST_RELEASE, tmp_path / "release"))]
@@ -94,8 +98,7 @@ def test_member_with_its_own_port_works_with_members_of_the_last_release(tmp_pat
 @pytest.mark.parametrize("has_tls", [False, True])
 def test_member_is_repaired_and_serves_users_through_the_members_ports(tmp_path, has_tls):
     authority, clients = Authority(tmp_path), free_addresses(3)
-    cert, key = authority.issue("node")
-    tls = {"TLS_CERT": cert, "TLS_KEY": key, "TLS_CA": authority.ca} if has_tls else {}
+    tls = tls_settings(authority) if has_tls else {}
     ca = authority.ca if has_tls else None
 
     def start(node):
