@@ -66,13 +66,28 @@ def compiled_modules(directory: str) -> list[Extension]:
     from mypyc.build import mypycify  # only a build that compiles has it
 
     files = {library: [f"raftkv/{name}.py" for name in modules.split()] for library, modules in GROUPS.items()}
-    return mypycify(
+    extensions = mypycify(
         ["--config-file=scripts/package/compile.ini", f"--cache-dir={directory}/cache", *chain(*files.values())],
         separate=[(paths, library) for library, paths in files.items()],
         opt_level=os.environ.get("RAFTKV_OPTIMIZE", "2"),  # 3 gains nothing, nor does one library for all modules
         debug_level="0",
         target_dir=directory,
     )
+    for extension in extensions:
+        if not extension.name.endswith("__mypyc"):
+            leave_loader_to_importlib(Path(*extension.sources))
+    return extensions
+
+
+def leave_loader_to_importlib(shim: Path) -> None:
+    """Change the C file that imports a module from its library, so that importlib sets the module's `__loader__`.
+
+    mypyc expects a library beside the package, and gives the loader a wrong path if it is inside. Python 3.15 then
+    warns about each traceback through the module, and under `-W error` logging an exception would raise another one.
+    """
+    module = "((PyObject *(*)(void))init_func)()"
+    reset = f'tmp = {module}; return tmp && PyObject_SetAttrString(tmp, "__loader__", Py_None) == 0 ? tmp : NULL;'
+    shim.write_text(shim.read_text().replace(f"return {module};", reset))
 
 
 class BuildWithTemplates(build_py):
