@@ -35,7 +35,7 @@ oldest_python_version() {
 # find_python OLDEST NEWEST: prints a Python with a version (310, 312) in this range, or nothing. $PYTHON comes first.
 find_python() {
     local name
-    for name in "${PYTHON:-}" python3 python3.14 python3.15 python3.13 python3.12 python3.11 python3.10 python \
+    for name in "${PYTHON:-}" python3 python3.15 python3.14 python3.13 python3.12 python3.11 python3.10 python \
         "$root/.venv/bin/python"; do
         [ -n "$name" ] || continue
         if "$name" -c "import sys; v = sys.version_info; sys.exit(not $1 <= v[0] * 100 + v[1] <= $2)" 2>/dev/null; then
