@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs tests with Python for Windows, under Wine. The arguments after the version go to pytest.
 #
-#   scripts/test_windows.sh 3.15                            tests/windows, the storage, and data moved from and to Linux
+#   scripts/test_windows.sh 3.14                            tests/windows, the storage, and data moved from and to Linux
 #   scripts/test_windows.sh 3.12 tests/windows -k backup    some tests
 #
 # It needs root and micromamba, on Debian for x86-64. The first run installs Wine with apt, and puts that Python and its
@@ -20,7 +20,7 @@
 case "${1:-}" in
 -h | --help) show_help && exit ;;
 3.[1-9][0-9]) version=$1 && shift ;;
-*) wrong_usage "the first argument must be a version of Python, such as 3.15" ;;
+*) wrong_usage "the first argument must be a version of Python, such as 3.14" ;;
 esac
 wine=/usr/lib/wine/wine64
 wineserver=/usr/lib/wine/wineserver64

@@ -74,7 +74,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.12", "3.15"]
+        python: ["3.12", "3.14"]
     steps:
       - uses: actions/checkout@v5
         with:
