@@ -21,7 +21,8 @@ def test_followers_confirm_while_their_disks_hang(make_cluster, tmp_path, has_tl
     authority = Authority(tmp_path)
     files = authority.issue("member")
     tls = {"TLS_CERT": files.cert, "TLS_KEY": files.key, "TLS_CA": authority.ca} if has_tls else {}
-    cluster = make_cluster(is_forked=False, settings=STEADY | OFF | tls)
+    # The leader steps down one election timeout after the disks have stopped, and the reads must fit into that time.
+    cluster = make_cluster(is_forked=False, settings={"ELECTION_TIMEOUT": 30, "PEER_TIMEOUT": 60} | OFF | tls)
     cluster.ca = authority.ca if has_tls else None
     cluster.program = node_with_hanging_disk()
     cluster.start()
