@@ -53,11 +53,12 @@ def has_all_arrived(source: TextIO) -> bool:
             return True
     except io.UnsupportedOperation:  # it has no descriptor
         return source.seekable()
-    if sys.platform == "win32":  # it has no poll
-        return False
-    ends = select.poll()
-    ends.register(source.fileno(), select.POLLIN)
-    return any(events & select.POLLHUP for _, events in ends.poll(0))
+    is_closed = False
+    if sys.platform != "win32":  # which has no poll
+        ends = select.poll()
+        ends.register(source.fileno(), select.POLLIN)
+        is_closed = any(events & select.POLLHUP for _, events in ends.poll(0))
+    return is_closed
 
 
 def enable_escape_sequences(terminal: TextIO) -> None:
