@@ -40,7 +40,7 @@ def test_write_wakes_the_periodic_threads_of_all_members(idle, monkeypatch):
                 record_calls(monkeypatch, *method)
                 for node in idle.nodes.values()
                 for method in [
-                    (node.server, "tick"),
+                    (node.server.traffic.log, "tick"),  # a part of `Server.tick`, which is bound at the start
                     (node.server.retention, "tick"),
                     (node._sizer.monitor, "measure"),
                 ]
@@ -54,7 +54,7 @@ def test_read_makes_its_member_active(idle, monkeypatch):
     with Client([idle.addresses[1]]) as client:
         client.get("key")
         wait_until_idle(idle)
-        ticks = record_calls(monkeypatch, idle.nodes[1].server, "tick")
+        ticks = record_calls(monkeypatch, idle.nodes[1].server.traffic.log, "tick")
         client.get("key")
         wait_until(lambda: ticks, "the leader ticks")
 
