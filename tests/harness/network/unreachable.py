@@ -105,13 +105,14 @@ def stateful_firewall_at_a_follower_too(cluster):
 
 def deleted_record(cluster):
     cluster.publish([2, 3], (ROUTER, *IDS))
-    _expect_handover(cluster)
-
-
-def _expect_handover(cluster):
     began = time.monotonic()
     # After many lookups in a row, a process reuses the last response for two seconds, also for a deleted record.
     wait_until(lambda: not cluster.writes("before"), "the fault stops the writes", 5)
+    _expect_handover(cluster, began)
+
+
+def _expect_handover(cluster, began=None):
+    began = began or time.monotonic()
     assert cluster.writes("again", timeout=30)
     print(f"writes have resumed after {time.monotonic() - began:.1f} s")
     assert time.monotonic() - began > 10
