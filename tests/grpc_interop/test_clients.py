@@ -111,9 +111,10 @@ def test_go_client_connects_with_tls(tmp_path: Path) -> None:
 
 
 @slow_test
-def test_thousands_of_calls_at_once_all_succeed(client: Client) -> None:
-    # With any server, Node.js 26 closes a connection on which it has queued 5,000 frames itself.
-    assert client.ask(f"many {4900 if LONG else 2000}") == "OK"
+# With any server, Node.js 26 closes a connection on which it has queued 5,000 frames itself.
+@pytest.mark.parametrize(("client", "calls"), [("go", 5000), ("node", 4900)], indirect=["client"])
+def test_thousands_of_calls_at_once_all_succeed(client: Client, calls: int) -> None:
+    assert client.ask(f"many {calls if LONG else 2000}") == "OK"
 
 
 def test_too_much_metadata_ends_its_own_call(client: Client) -> None:
