@@ -7,6 +7,8 @@ and the wheel has the source as well. With RAFTKV_OPTIMIZE=0, for tests, compili
 from __future__ import annotations
 
 import os
+import sys
+import sysconfig
 from itertools import chain
 from pathlib import Path
 from runpy import run_path
@@ -73,8 +75,9 @@ def compiled_modules(directory: str) -> list[Extension]:
         debug_level="0",
         target_dir=directory,
     )
+    is_free_threaded = sysconfig.get_config_var("Py_GIL_DISABLED")  # importlib then creates the modules itself
     for extension in extensions:
-        if not extension.name.endswith("__mypyc"):
+        if not is_free_threaded and not extension.name.endswith("__mypyc"):
             leave_loader_to_importlib(Path(*extension.sources))
     return extensions
 
@@ -87,7 +90,10 @@ def leave_loader_to_importlib(shim: Path) -> None:
     """
     module = "((PyObject *(*)(void))init_func)()"
     reset = f'tmp = {module}; return tmp && PyObject_SetAttrString(tmp, "__loader__", Py_None) == 0 ? tmp : NULL;'
-    shim.write_text(shim.read_text().replace(f"return {module};", reset))
+    before, found, after = shim.read_text().partition(f"return {module};")
+    if not found:
+        sys.exit(f"raftkv: this mypyc generates another {shim.name}: adapt leave_loader_to_importlib in setup.py")
+    shim.write_text(before + reset + after)
 
 
 class BuildWithTemplates(build_py):
