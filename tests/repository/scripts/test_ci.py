@@ -114,9 +114,9 @@ def test_a_machine_that_cannot_get_a_python_is_told_what_is_missing(machine):
     assert_one_line(machine.run(), 1, "put python3.13 or micromamba on PATH")
 
 
-@pytest.mark.parametrize("script", ["start_cluster", "test"])
-def test_all_stages_run_and_the_last_line_names_those_that_failed(machine, script):
-    done = machine.run(failing=f"mypy|3.10 {script}")
+@pytest.mark.parametrize("command", ["start_cluster", "test"])
+def test_all_stages_run_and_the_last_line_names_those_that_failed(machine, command):
+    done = machine.run(failing=f"mypy|3.10 {command}")
     assert (done.status, done.stdout.splitlines()[-1]) == (
         1,
         "== FAILED: mypy and the manual; mypy for macOS; the README's commands on Python 3.10",
