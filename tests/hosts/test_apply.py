@@ -154,6 +154,26 @@ def test_steps_of_the_manual_upgrade_the_last_release_and_refuse_the_way_back(cl
         assert cluster.processes() == processes
 
 
+def test_only_node_keeps_the_new_release_once_it_has_recorded_the_version(cluster):
+    if cluster.form == "systemd":
+        cluster.set_up(size=1, program=release(LAST_RELEASE))
+        gather_wheels(cluster, this_tree())
+        options, image = "--package wheels", ""
+    else:
+        cluster.set_up(size=1, is_old=True)
+        options, image = "", f"--image {IMAGE}"
+    cluster.call("SET before kept")
+    cluster.admin.use(None)
+    cluster.admin.run(f"raftkv setup cluster {image}")
+    set_common(cluster, PORT_OF_SSH)  # the new release does not get as far as leading
+    assert "was rolled back" in apply(cluster, options, status=1)
+    set_common(cluster, "RAFTKV_CLIENT_LISTEN=:2397")  # it leads, but nobody can ask it
+    assert "keeps its new version" in apply(cluster, options, status=1)
+    set_common(cluster)
+    apply(cluster, f"{options} --no-backup")
+    assert cluster.call("GET before").strip() == "kept"
+
+
 @only_systemd
 def test_older_cluster_is_upgraded_only_with_all_members_stopped(cluster):
     cluster.set_up(program=release(RELEASES["1.9.0"]))

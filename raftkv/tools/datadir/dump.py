@@ -26,6 +26,7 @@ from raftkv.core.state.deadlines.clock import decode_clock_entry
 from raftkv.core.state.entries import decode_writes, parts_of
 from raftkv.core.state.etcd.leases import decode_renewals
 from raftkv.core.state.snapshot_format import Contents
+from raftkv.core.state.term_settings import decode_version
 from raftkv.core.storage.interface import Identity, StorageError
 from raftkv.core.storage.segmented_log import SegmentedLog
 from raftkv.core.storage.snapshot_file import snapshot_name
@@ -128,6 +129,8 @@ def describe(entry: Entry, full: bool = False) -> list[str]:
     try:
         if entry.kind is EntryKind.NO_OP:
             return ["NO-OP"]
+        if entry.kind is EntryKind.SETTINGS and (version := decode_version(entry.payload)):
+            return [f"STATE-VERSION {version}"]  # tools/deploy/scripts/agent.sh looks for this line
         if entry.kind is EntryKind.SETTINGS:
             return ["SETTINGS" if decode_clock_entry(entry.payload) is None else "TICK"]
         if entry.kind is EntryKind.GROUP:

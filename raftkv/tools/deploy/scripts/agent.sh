@@ -150,11 +150,17 @@ remember_former() {
     remember_program
 }
 
+# Prints the cluster's version of the state machine, or nothing. If no member responds, as when the only one has just
+# failed, the node's own log shows a version that was recorded since its start.
+find_state_version() {
+    ask_cluster version | grep -x '[1-9][0-9]*' ||
+        run_on_data dump | awk '$3 == "STATE-VERSION" { version = $4 } END { print version }'
+}
+
 # The last member's first response as 2.0.0 raises the version of the state machine, even if its restart then fails.
 check_can_go_back() {
     case $former_version in 1.*) ;; *) return 0 ;; esac
-    state_version=$(ask_cluster version 2>/dev/null) || return 0
-    [ "$state_version" -gt 10 ] 2>/dev/null || return 0
+    [ "$(find_state_version 2>/dev/null)" -gt 10 ] 2>/dev/null || return 0
     fail "$name keeps its new version and settings: all members have been upgraded, so raftkv $former_version cannot" \
         "read the cluster's log any more. Fix the cause that \`raftkv-machine logs\` shows, and repeat this command"
 }

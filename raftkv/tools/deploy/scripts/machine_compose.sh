@@ -145,8 +145,10 @@ run_recover() {
     compose -f "$work/root.yaml" run --rm --no-deps -T --entrypoint raftkv node recover "--backup=/.host$backup" "$@"
 }
 
-run_set_addresses() {
-    compose run --rm --no-deps -T --entrypoint python3 node -m raftkv.admin set-addresses /data "$@"
+run_on_data() {
+    admin_command=$1
+    shift
+    compose run --rm --no-deps -T --entrypoint python3 node -m raftkv.admin "$admin_command" /data "$@"
 }
 
 advice_on_program() {

@@ -210,9 +210,12 @@ run_recover() {
         "+${command%raftkv-node*}raftkv recover${command##*raftkv-node}" ${backup:+"--backup=$backup"} "$@"
 }
 
-run_set_addresses() {
+# run_on_data COMMAND [ARGUMENT...]: a command of raftkv.admin, for the node's data directory.
+run_on_data() {
+    admin_command=$1
+    shift
     run_unit "$unit_folder/raftkv.service" TimeoutStartSec=infinity "$(node_python)" \
-        -m raftkv.admin set-addresses "$(data_folder)" "$@"
+        -m raftkv.admin "$admin_command" "$(data_folder)" "$@"
 }
 
 advice_on_program() {

@@ -1,19 +1,23 @@
 """The plan and the loop of `raftkv apply`, on a model of the machines that checks each step for safety."""
 
 import re
+import shlex
 import subprocess
+import sys
 from contextlib import suppress
 from dataclasses import replace
 from itertools import count, product
 
 import pytest
 
+from raftkv import RaftNode
 from raftkv.tools.console.program import Failed
 from raftkv.tools.deploy.folder import Description, Machine
 from raftkv.tools.deploy.planning.observed import MachineState, MemberState, ObservedState
 from raftkv.tools.deploy.planning.plan import plan
 from raftkv.tools.deploy.planning.steps import Action
 from raftkv.tools.deploy.rollout.loop import Rollout
+from tests.support.processes import free_port, wait_until
 from tests.support.releases import ROOT
 
 ID = "ab" * 16
@@ -403,14 +407,31 @@ def test_last_release_is_installed_only_until_the_version_has_risen(field, state
     assert (not planned.steps, "cannot go back to raftkv 1.10.0" in str(planned.problems)) == (is_refused, is_refused)
 
 
+def goes_back(former, ask_cluster, dump="false"):
+    """Whether the agent restores this former release after a failed restart. The others are shell commands."""
+    agent = (ROOT / "raftkv/tools/deploy/scripts/agent.sh").read_text()
+    names = "fail|find_state_version|check_can_go_back|go_back"
+    functions = re.findall(rf"^(?:{names})\(\) \{{.*?^\}}", agent, re.DOTALL | re.MULTILINE)
+    stubs = {"ask_cluster": ask_cluster, "run_on_data": dump, "restore_program": "echo restored; exit"}
+    functions += [f"{name}() {{ {body}; }}" for name, body in stubs.items()]
+    script = "\n".join(["set -eu", f"name=kv1 former_version={former}", *functions, "go_back"])
+    done = subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=False)
+    assert (done.stdout == "restored\n") != ("1.10.0 cannot read" in done.stderr)
+    return done.stdout == "restored\n"
+
+
 @pytest.mark.parametrize(
-    ("former", "state_version", "goes_back"),
+    ("former", "state_version", "expected"),
     [("1.10.0", "11", False), ("1.10.0", "10", True), ("1.10.0", "", True), ("2.0.0", "11", True), ("", "11", True)],
 )
-def test_failed_restart_goes_back_only_to_a_release_that_can_read_the_log(former, state_version, goes_back):
-    agent = (ROOT / "raftkv/tools/deploy/scripts/agent.sh").read_text()
-    functions = re.findall(r"^(?:fail|check_can_go_back|go_back)\(\) \{.*?^\}", agent, re.DOTALL | re.MULTILINE)
-    stubs = [f"ask_cluster() {{ echo {state_version}; }}", "restore_program() { echo restored; exit; }"]
-    script = "\n".join(["set -eu", f"name=kv1 former_version={former}", *functions, *stubs, "go_back"])
-    done = subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=False)
-    assert (done.stdout == "restored\n", "1.10.0 cannot read" not in done.stderr) == (goes_back, goes_back)
+def test_failed_restart_goes_back_only_to_a_release_that_can_read_the_log(former, state_version, expected):
+    assert goes_back(former, f"echo {state_version}") == expected
+
+
+@pytest.mark.parametrize("ask_cluster", ["echo 0", "false"])
+def test_own_log_decides_about_going_back_if_no_member_responds(ask_cluster, tmp_path):
+    dump = shlex.join([sys.executable, "-m", "raftkv.admin", "dump", str(tmp_path)])
+    assert goes_back("1.10.0", ask_cluster, dump)
+    with RaftNode(1, [f"127.0.0.1:{free_port()}"], tmp_path) as node, node.client() as client:
+        wait_until(lambda: client.status()[0].state_version == 11, "the version has risen")
+    assert not goes_back("1.10.0", ask_cluster, dump)
