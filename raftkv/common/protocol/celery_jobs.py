@@ -7,6 +7,7 @@ import json
 import re
 from collections.abc import Callable
 from datetime import datetime, timezone
+from itertools import islice
 from typing import Final
 from urllib.parse import quote
 
@@ -19,6 +20,8 @@ POINTER: Final = re.compile(rb"\0raftkv pieces ([0-9a-f]{32}) (\d{1,4})")
 """Matches the pointer that is stored in place of a large value. The groups are the random name under which the value's
 pieces are stored, and the number of pieces."""
 _QUEUES: Final = b"queues/"
+_MAX_PREFIXES: Final = 3
+"""Limits a node's work for a name that repeats `queues/`."""
 _JOB_ID: Final = re.compile(rb"([0-9a-f]{32}(?:~\d+)*)(?:\+(\d{1,9}))?")
 """Matches a job's id. The groups are the original id and, if a worker has moved the job, the number of earlier
 attempts. For `~` see `queue_keys.with_revision`."""
@@ -71,10 +74,15 @@ def is_message(value: bytes) -> bool:
     return b'"delivery_info"' in value[-_HEADER_BYTES:] or POINTER.fullmatch(value) is not None
 
 
-def pieces_prefix(name: bytes) -> bytes:
-    """The prefix of the pieces of a queue's large messages; empty unless the queue's name looks like Celery's."""
-    prefix, is_found, queue = name.rpartition(_QUEUES)
-    return b"%spieces/%s/" % (prefix, quote(queue, safe="").encode()) if is_found else b""
+def pieces_prefixes(name: bytes) -> list[bytes]:
+    """The possible prefixes of the pieces of a queue's large messages; none unless its name looks like Celery's.
+
+    There are several if `queues/` also occurs in the application's key prefix, or in its own name for the queue.
+    """
+    return [
+        b"%spieces/%s/" % (name[: found.start()], quote(name[found.end() :], safe="").encode())
+        for found in islice(re.finditer(_QUEUES, name), _MAX_PREFIXES)
+    ]
 
 
 def piece_keys(prefix: bytes, value: bytes | None, start: int = 0) -> list[bytes]:
@@ -108,8 +116,9 @@ def task_of(name: bytes, value: bytes, get: Callable[[bytes], bytes | None]) -> 
 
 def _end_of_message(name: bytes, value: bytes, get: Callable[[bytes], bytes | None]) -> bytes:
     """Return the part of a message that has its headers; empty if the job is not one of Celery."""
-    if not (prefix := pieces_prefix(name)):
+    if _QUEUES not in name:
         return b""
-    if pieces := piece_keys(prefix, value, -2):
+    if POINTER.fullmatch(value):
+        pieces = [key for prefix in pieces_prefixes(name) for key in piece_keys(prefix, value, -2)]
         value = b"".join([get(key) or b"" for key in pieces])
     return value[-_HEADER_BYTES:] if is_message(value) else b""

@@ -1,5 +1,7 @@
 """An operator cancels, discards, retries or releases a message."""
 
+from contextlib import suppress
+
 import pytest
 from kombu import Queue
 
@@ -71,6 +73,23 @@ def test_pieces_are_found_under_a_prefix_that_ends_like_the_queues(app, client, 
     name = f"{prefix}queues/celery".encode()
     assert cancel(client, name, send_large(app, client, name))
     assert not ids_with_pieces(client, prefix)
+
+
+def test_pieces_are_found_for_a_queue_whose_name_has_queues(app, client, prefix):
+    name = f"{prefix}queues/myqueues/high".encode()
+    app.tasks["echo"].apply_async(["x" * (1 << 20)], queue="myqueues/high")
+    [id] = ids_with_pieces(client, prefix)
+    assert cancel(client, name, id)
+    assert not ids_with_pieces(client, prefix)
+
+
+def test_interrupted_command_deletes_the_pieces_of_the_jobs_that_it_has_deleted(app, client, prefix):
+    name = f"{prefix}queues/celery".encode()
+    deleted, kept = (send_large(app, client, name) for _ in range(2))
+    with suppress(KeyboardInterrupt), deleting_pieces(client, name, JOBS, []):
+        assert client.queue(name).cancel(deleted.decode())
+        raise KeyboardInterrupt
+    assert ids_with_pieces(client, prefix) == {kept}
 
 
 def test_job_that_is_retried_during_a_discard_keeps_its_pieces(app, client, prefix):
