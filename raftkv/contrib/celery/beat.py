@@ -11,14 +11,14 @@ import signal
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from typing import Any
+from typing import Any, NoReturn
 
 from celery import beat
 from celery.schedules import crontab
 from kombu.exceptions import OperationalError
 
-from raftkv import Client, Election, Error
-from raftkv.client.internal import checked_ttl
+from raftkv import Client, Election, Error, NotApplied
+from raftkv.client.internal import checked_ttl, follow_restore
 from raftkv.contrib.celery.beat_report import Report
 from raftkv.contrib.celery.beat_runs import LastRun, RunStore, as_datetime, microseconds
 from raftkv.contrib.celery.beat_standby import OtherApplication, Standby
@@ -85,11 +85,10 @@ class Scheduler(beat.Scheduler):
             if self._election is None:  # wrong settings, or no access from the start
                 raise
             self._warn(f"beat waits for the cluster: {error}")
+            self._follow_restore()
             return PAUSE_S
         except OtherApplication as error:
-            LOG.critical("raftkv: %s", error)
-            self._must_exit = True
-            raise SystemExit(1) from None
+            self._exit(error)
         finally:
             self._is_ticking = False
         if self._unsent:
@@ -147,6 +146,20 @@ class Scheduler(beat.Scheduler):
     @property
     def _runs(self) -> RunStore:
         return RunStore(self._client, self._prefix)
+
+    def _follow_restore(self) -> None:
+        """Switch to a restored cluster, or exit if an unrelated one has the addresses. A campaign with a timeout does
+        neither, so beat would stand by for ever."""
+        assert self._election_client is not None
+        try:
+            follow_restore(self._election_client)
+        except NotApplied as error:
+            self._exit(error)
+
+    def _exit(self, error: Exception) -> NoReturn:
+        LOG.critical("raftkv: %s", error)
+        self._must_exit = True
+        raise SystemExit(1) from None
 
     # ---- the election ------------------------------------------------------------------------------------------------
 

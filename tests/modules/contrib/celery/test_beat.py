@@ -22,6 +22,7 @@ from raftkv.common.protocol.schedule_records import decode_record
 from raftkv.contrib.celery import Scheduler, beat_standby, beat_watchdog
 from raftkv.contrib.celery.calls import CONTROL_RESERVE, StoreFull
 from tests.modules.contrib.celery.conftest import jobs
+from tests.modules.contrib.conftest import replace_cluster
 from tests.modules.contrib.programs.celery_app import make_app
 from tests.support.long_tests import slow_test
 from tests.support.pages import write_programs
@@ -595,6 +596,23 @@ def test_run_that_is_due_during_an_outage_is_sent_once_afterwards(beat, lone, pr
             each.process.terminate()
             assert each.process.wait(60) == 0
         assert jobs(client, prefix).count() == 1
+
+
+@slow_test
+def test_beat_follows_a_restore_and_exits_at_an_unrelated_cluster(beat, lone, prefix, tmp_path):
+    due = time.time() - 60
+    running = beat(due, RAFTKV_URL=f"{lone.url}?timeout=2")
+    wait_until(lambda: LEADS in running.output(), "it leads", 60)
+    with lone.client(60) as client:
+        wait_until(lambda: client.exists(f"{prefix}beat/runs/report/tick"), "it has recorded the entry", 60)
+        client.set(f"{prefix}beat/runs/report/tick", f"{int((due - 3600) * 1e6):x}")  # the backup lacks a run
+    replace_cluster(lone, tmp_path / "backup")
+    with lone.client(60) as client:
+        wait_until(lambda: jobs(client, prefix).count() == 1, "it sends to the restored cluster", 90)
+    replace_cluster(lone)
+    assert running.process.wait(90) == 1
+    assert "restart this program" in running.output()
+    assert "Traceback" not in running.output()
 
 
 @slow_test
