@@ -8,6 +8,7 @@ from typing import Final
 
 from raftkv.client.failures import AT_LIMIT, Cause
 from raftkv.common.protocol.founding import AWAITS_INIT, AWAITS_USERS
+from raftkv.common.protocol.versions import OLDEST_PEER_RELEASE, STATE_VERSION, cannot_apply
 from raftkv.common.system.shell import HOSTS_FILE
 from raftkv.tools.doctor.finding_table import NOTICE, WARNING
 from raftkv.tools.doctor.report import Finding, lease_wait_text, sentence
@@ -284,7 +285,10 @@ def check_versions(view: ExaminedCluster) -> Iterator[Finding]:
     versions = {member.id: member.reply.version for member in view.responding}
     if len(set(versions.values())) > 1:
         listed = ", ".join(f"member {id} has {version}" for id, version in versions.items())
-        yield Finding.of("versions", f"the versions differ: {listed}", "Finish the upgrade.")
+        mend = "Finish the upgrade."
+        if any(cannot_apply(version, STATE_VERSION) for version in versions.values()):
+            mend += f" Once all members have been upgraded, none can go back to {OLDEST_PEER_RELEASE}."
+        yield Finding.of("versions", f"the versions differ: {listed}", mend)
 
 
 def check_settings(view: ExaminedCluster) -> Iterator[Finding]:
