@@ -170,7 +170,10 @@ def test_only_node_keeps_the_new_release_once_it_has_recorded_the_version(cluste
     set_common(cluster, "RAFTKV_CLIENT_LISTEN=:2397")  # it leads, but nobody can ask it
     assert "keeps its new version" in apply(cluster, options, status=1)
     set_common(cluster)
-    apply(cluster, f"{options} --no-backup")
+    assert "run the machine's install.sh" in apply(cluster, options, status=1)
+    cluster.admin.run("raftkv setup cluster")
+    cluster.install()
+    cluster[1].run("raftkv-machine restart")
     assert cluster.call("GET before").strip() == "kept"
 
 
