@@ -48,9 +48,10 @@ def _large_messages(client: Client, queue: bytes, part: bytes, ids: Sequence[byt
 
 def _stored_names(client: Client, prefix: bytes) -> set[bytes]:
     """The names of all pieces under the prefix. Listing them is cheaper than reading all jobs."""
+    names: set[bytes] = set()
     with _ignoring_denial():
-        return {piece.key.removeprefix(prefix).partition(b"/")[0] for piece in scan_keys(client, prefix)}
-    return set()
+        names.update(piece.key.removeprefix(prefix).partition(b"/")[0] for piece in scan_keys(client, prefix))
+    return names
 
 
 def _delete_orphans(client: Client, queue: bytes, messages: Sequence[tuple[bytes, bytes]]) -> None:
