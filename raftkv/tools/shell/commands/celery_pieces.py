@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from itertools import product
 from typing import Final
 
 from raftkv.client.client import Client
@@ -11,16 +12,16 @@ from raftkv.client.errors import Error
 from raftkv.client.internal import run_on_store
 from raftkv.client.keys.transactions import Delete
 from raftkv.client.store import RemoteStore
-from raftkv.common.protocol.celery_jobs import POINTER, pieces_prefixes
+from raftkv.common.protocol.celery_jobs import POINTER, message_name, pieces_prefixes
 from raftkv.common.protocol.key_ranges import prefix_range
 from raftkv.common.protocol.queue_keys import FAILED, JOBS
 from raftkv.tools.console.words import printable
 from raftkv.tools.shell.commands.keys import scan_keys
 from raftkv.tools.shell.responses import notify
-from raftkv.wire.etcd.rpc_pb2 import Compare, TxnRequest
+from raftkv.wire.etcd.rpc_pb2 import Compare, RangeRequest, TxnRequest
 
-_NAME_BYTES: Final = 32
-"""The length of the name in a pointer. The id of the job begins with that name."""
+_READ_AT_ONCE: Final = 16
+"""How many jobs are read concurrently. Each may have half a MiB, and all have to arrive within one timeout."""
 
 
 @contextmanager
@@ -28,35 +29,43 @@ def deleting_pieces(client: Client, queue: bytes, part: bytes, ids: Sequence[byt
     """Delete the pieces of the jobs that the block deletes. These are the jobs with `ids` in the queue's `part`, or all
     jobs there if `ids` is empty."""
     # Look first: pieces without a job may belong to a message that is being sent or imported.
-    messages = _large_messages(client, queue, part, ids)
+    large: list[bytes] = []
+    if prefixes := pieces_prefixes(queue):
+        names = set(filter(None, map(message_name, ids))) if ids else _stored_names(client, prefixes)
+        large = run_on_store(client, _large_messages, queue + part, list(names))
     try:
         yield
     finally:  # a repeated command would not find the pieces of the jobs that are deleted already
-        _delete_orphans(client, queue, messages)
+        _delete_orphans(client, queue, prefixes, large)
 
 
-def _large_messages(client: Client, queue: bytes, part: bytes, ids: Sequence[bytes]) -> list[tuple[bytes, bytes]]:
-    """Return each possible prefix with the name of the pieces that these jobs point to."""
-    return [
-        (prefix, name)
-        for prefix in pieces_prefixes(queue)
-        for name in {id[:_NAME_BYTES] for id in ids} or _stored_names(client, prefix)
-        for job in client.range(prefix=queue + part + name, limit=1)
-        if (pointer := POINTER.fullmatch(job.value)) and pointer[1] == name
-    ]
+async def _large_messages(store: RemoteStore, jobs_prefix: bytes, names: Sequence[bytes]) -> list[bytes]:
+    """Return the names of those messages whose job under this prefix points to their pieces."""
+
+    async def name_if_large(name: bytes) -> bytes | None:
+        start, end = prefix_range(jobs_prefix + name)
+        jobs = (await store.range(RangeRequest(key=start, range_end=end, limit=1))).kvs
+        pointer = POINTER.fullmatch(jobs[0].value) if jobs else None
+        return name if pointer and pointer[1] == name else None
+
+    large: list[bytes] = []
+    for begin in range(0, len(names), _READ_AT_ONCE):
+        large += filter(None, await store.gather(map(name_if_large, names[begin : begin + _READ_AT_ONCE])))
+    return large
 
 
-def _stored_names(client: Client, prefix: bytes) -> set[bytes]:
-    """The names of all pieces under the prefix. Listing them is cheaper than reading all jobs."""
+def _stored_names(client: Client, prefixes: Iterable[bytes]) -> set[bytes]:
+    """The names of all pieces under the prefixes. Listing them is cheaper than reading all jobs."""
     names: set[bytes] = set()
-    with _ignoring_denial():
-        names.update(piece.key.removeprefix(prefix).partition(b"/")[0] for piece in scan_keys(client, prefix))
+    for prefix in prefixes:
+        with _ignoring_denial():
+            names.update(piece.key.removeprefix(prefix).partition(b"/")[0] for piece in scan_keys(client, prefix))
     return names
 
 
-def _delete_orphans(client: Client, queue: bytes, messages: Sequence[tuple[bytes, bytes]]) -> None:
+def _delete_orphans(client: Client, queue: bytes, prefixes: Iterable[bytes], names: Iterable[bytes]) -> None:
     """Delete the pieces of each message that has no job any more."""
-    for prefix, name in messages:
+    for prefix, name in product(prefixes, names):
         pieces = prefix + name + b"/"
         # RETRY may have put the job back meanwhile, and a worker may have added a suffix to its id.
         jobs = [prefix_range(queue + each + name) for each in (JOBS, FAILED)]

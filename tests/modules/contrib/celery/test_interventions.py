@@ -5,8 +5,11 @@ from contextlib import suppress
 import pytest
 from kombu import Queue
 
+from raftkv import Client, NotApplied
 from raftkv.common.protocol.queue_keys import FAILED, JOBS
+from raftkv.testing import RaftCluster
 from raftkv.tools.shell.commands.celery_pieces import deleting_pieces
+from raftkv.tools.shell.commands.clients import clients
 from raftkv.tools.shell.commands.interventions import cancel_by_force, release
 from raftkv.tools.shell.commands.queues import cancel, discard, queues, retry
 from tests.modules.contrib.celery.conftest import jobs
@@ -107,6 +110,25 @@ def test_keys_that_only_look_like_pieces_are_kept(client, prefix):
     client.queue(name).put("convert", id=id)
     assert cancel(client, name, id.encode())
     assert ids_with_pieces(client, prefix) == {id.encode()}
+
+
+@slow_test
+def test_commands_on_another_programs_queue_need_no_rights_on_pieces():
+    name = b"queues/videos"
+    with RaftCluster(1, users={"ann": "secret"}) as cluster:
+        root = cluster.client(30)
+        root.users.add("bob", "secret")
+        root.users.add_role("videos")
+        root.users.allow("videos", "readwrite", prefix=name)
+        root.users.grant("bob", "videos")
+        with Client(cluster.addresses, 30, user="bob", password="secret") as bob:
+            cancelled, discarded = (bob.queue(name).put("convert", id=digit * 32).encode() for digit in "01")
+            assert cancel(bob, name, cancelled)
+            assert cancel(root, name, discarded, force=True)
+            assert discard(bob, name, discarded) == 1
+            with pytest.raises(NotApplied):
+                bob.get("forbidden")
+            assert [row.denied for row in clients(root).clients if row.user == "bob"] == [1]
 
 
 @slow_test
