@@ -105,6 +105,9 @@ def test_waiters_go_on_after_a_restore_but_holders_and_other_clients_do_not(lone
             new.queue("queue").put("job")
         assert all(call.result(60) for call in calls)
         assert own.lost.is_set()
+        for _ in range(2):  # the first does not switch the client for the second
+            with pytest.raises(NotApplied, match="another cluster"):
+                holder.queue("queue").take(timeout=3)
         with timeout_of(holder, 1), pytest.raises(NotApplied, match="another cluster"):
             holder.get("k")
 
