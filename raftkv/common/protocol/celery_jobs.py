@@ -16,15 +16,15 @@ from raftkv.common.protocol.client_identity import as_text
 TAKES_PER_MOVE: Final = 3
 """Every third time that a job is taken, the worker moves it to the end of its queue instead of running it. That take
 does not count as an attempt."""
-_NAME: Final = re.compile(rb"[0-9a-f]{32}")
-"""Matches the random name of a message. The id of its job begins with that name."""
-POINTER: Final = re.compile(rb"\0raftkv pieces (%s) (\d{1,4})" % _NAME.pattern)
+POINTER: Final = re.compile(rb"\0raftkv pieces ([0-9a-f]{32}) (\d{1,4})")
 """Matches the pointer that is stored in place of a large value. The groups are the random name under which the value's
 pieces are stored, and the number of pieces."""
+_NAME_BYTES: Final = 32
+"""The length of the name in a pointer. The id of the job begins with that name."""
 _QUEUES: Final = b"queues/"
 _MAX_PREFIXES: Final = 3
 """Limits a node's work for a name that repeats `queues/`."""
-_JOB_ID: Final = re.compile(rb"(%s(?:~\d+)*)(?:\+(\d{1,9}))?" % _NAME.pattern)
+_JOB_ID: Final = re.compile(rb"([0-9a-f]{32}(?:~\d+)*)(?:\+(\d{1,9}))?")
 """Matches a job's id. The groups are the original id and, if a worker has moved the job, the number of earlier
 attempts. For `~` see `queue_keys.with_revision`."""
 _HEADERS: Final = re.compile(rb'"headers": ?(?=\{)')
@@ -73,8 +73,7 @@ def original_id(name: bytes, id: bytes) -> bytes | None:
 
 def message_name(id: bytes) -> bytes | None:
     """Return the name of the message whose job has this id; None unless the id looks like Celery's."""
-    match = _NAME.match(id)
-    return match[0] if match else None
+    return id[:_NAME_BYTES] if _JOB_ID.match(id) else None
 
 
 def is_message(value: bytes) -> bool:
