@@ -159,5 +159,5 @@ def _by_id(prefix: bytes, keys: Sequence[KeyValue]) -> _KeysById:
     return {each.key.removeprefix(prefix): each for each in keys}
 
 
-def in_groups(items: list[bytes]) -> list[list[bytes]]:
-    return [items[begin : begin + GROUP] for begin in range(0, len(items), GROUP)]
+def in_groups(items: list[bytes], size: int = GROUP) -> list[list[bytes]]:
+    return [items[begin : begin + size] for begin in range(0, len(items), size)]

@@ -8,6 +8,7 @@ from itertools import product
 from typing import Final
 
 from raftkv.client.client import Client
+from raftkv.client.coordination.queues.cancellation import in_groups
 from raftkv.client.errors import Error
 from raftkv.client.internal import run_on_store
 from raftkv.client.keys.transactions import Delete
@@ -39,7 +40,7 @@ def deleting_pieces(client: Client, queue: bytes, part: bytes, ids: Sequence[byt
         _delete_orphans(client, queue, prefixes, large)
 
 
-async def _large_messages(store: RemoteStore, jobs_prefix: bytes, names: Sequence[bytes]) -> list[bytes]:
+async def _large_messages(store: RemoteStore, jobs_prefix: bytes, names: list[bytes]) -> list[bytes]:
     """Return the names of those messages whose job under this prefix points to their pieces."""
 
     async def name_if_large(name: bytes) -> bytes | None:
@@ -49,8 +50,8 @@ async def _large_messages(store: RemoteStore, jobs_prefix: bytes, names: Sequenc
         return name if pointer and pointer[1] == name else None
 
     large: list[bytes] = []
-    for begin in range(0, len(names), _READ_AT_ONCE):
-        large += filter(None, await store.gather(map(name_if_large, names[begin : begin + _READ_AT_ONCE])))
+    for group in in_groups(names, _READ_AT_ONCE):
+        large += filter(None, await store.gather(map(name_if_large, group)))
     return large
 
 
