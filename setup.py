@@ -4,8 +4,6 @@ scripts/package/build_backend.py says when they are compiled. mypyc makes C of t
 and the wheel has the source as well. With RAFTKV_OPTIMIZE=0, for tests, compiling takes a third of the time.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import sysconfig

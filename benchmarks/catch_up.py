@@ -8,8 +8,6 @@ the baseline is the rate of the other two beside a process that only keeps a cor
 client completes at least half of that, from the moment when the member is added until it has applied its log.
 """
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import subprocess

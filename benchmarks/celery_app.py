@@ -4,8 +4,6 @@ The environment has the URLs BROKER and BACKEND, and the file RUNS. A run with f
 of a LEASE or the file GATE.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import sys

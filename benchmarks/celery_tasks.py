@@ -10,8 +10,6 @@ Then it restarts all nodes while 200 processes run a task each, first with the c
 The tasks do nothing, and are acknowledged late. A worker has two processes, and Celery's defaults otherwise.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import signal

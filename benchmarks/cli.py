@@ -3,8 +3,6 @@
 Exit status 0: everything was measured, and no acknowledged write is missing. 1: something failed. 2: wrong usage.
 """
 
-from __future__ import annotations
-
 import argparse
 import importlib.util
 import json

@@ -1,7 +1,5 @@
 """The measured clusters: three members on 127.0.0.1 with their default settings, and their data on one disk."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """What the commands of the benchmarks share: the option --package, progress on stderr, and one line if they fail."""
 
-from __future__ import annotations
-
 import argparse
 import signal
 import sys

@@ -8,8 +8,6 @@ as much. Costs are processor time of a single node, which depends less on other 
 `log` adds N small writes (10,000,000) to the log of a node, one in each entry, and starts it again.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import multiprocessing

@@ -1,8 +1,6 @@
 """Measures what an idle member costs, beside the last release: its CPU time, and the syncs of its log while leases
 exist. Takes about two and a half minutes, and needs Linux."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tempfile

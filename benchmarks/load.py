@@ -5,8 +5,6 @@ It prints `begin` and `end` around the measured time, and then one line of JSON:
 response since the start).
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

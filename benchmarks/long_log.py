@@ -5,8 +5,6 @@ To wait for the responses to so many writes would take many minutes. So a `Stora
 stopped member, one by one as its node would, but with a single sync at the end.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

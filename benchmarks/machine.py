@@ -1,7 +1,5 @@
 """The kernel's figures on processes (Linux), and a description of the machine."""
 
-from __future__ import annotations
-
 import os
 import platform
 import re

@@ -1,7 +1,5 @@
 """Finds and builds the programs of other projects that the benchmarks run."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -6,8 +6,6 @@ It reads lines from stdin: `leader` asks whether it leads, and any other line ha
 PySyncObj's default settings, and so writes nothing to disk.
 """
 
-from __future__ import annotations
-
 import sys
 from concurrent.futures import Future
 from typing import Any

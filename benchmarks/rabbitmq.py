@@ -1,7 +1,5 @@
 """A cluster of three RabbitMQ nodes on the loopback interface, from Debian's package rabbitmq-server."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

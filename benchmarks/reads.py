@@ -5,8 +5,6 @@ each sync. etcd: `get` through etcd's API with its Go client. link: latencies wi
 The clusters take turns, and each row shows the round whose ratio is the median. Exit status 1: something failed.
 """
 
-from __future__ import annotations
-
 import argparse
 import multiprocessing
 import sys

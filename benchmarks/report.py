@@ -1,7 +1,5 @@
 """Formats the rows of a run as Markdown tables."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Runs one round: a load generator in a process of its own, against a new cluster."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Pools the rounds of one system and one kind of work into a row. No round is left out."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Mapping, Sequence

@@ -5,8 +5,6 @@ python -m benchmarks.tls [--seconds S]
 Prints a table in Markdown: calls per second, and the median latency of single calls, each as the median of all rounds.
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import tempfile

@@ -5,8 +5,6 @@ python -m benchmarks.transports [--seconds S]
 The library uses the transport of its cluster. Prints a table in Markdown: calls per second as the median of all rounds.
 """
 
-from __future__ import annotations
-
 import argparse
 import tempfile
 from contextlib import ExitStack

@@ -7,8 +7,6 @@ fixed rate. Latency counts from the moment when a write was due until its event 
 keys, and its client never reads. Exit status 0 if every event arrived, and 99% of them within 20 ms.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

@@ -1,7 +1,5 @@
 """The kinds of work that `scripts/bench.py` measures, and their keys and values."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

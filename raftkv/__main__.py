@@ -1,7 +1,5 @@
 """The program `raftkv`, also run as `python -m raftkv`: starts a server, a tool or the interactive client."""
 
-from __future__ import annotations
-
 import sys
 
 # Import this module first: it handles Ctrl-C during the other imports.

@@ -4,8 +4,6 @@ Unlike the program `raftkv-node` (daemon/main.py), it leaves the process's signa
 alone, and a failure stops only the node. The node's threads and parts are put together in node.py.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import threading

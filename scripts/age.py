@@ -1,8 +1,6 @@
 #!/usr/bin/env python3
 """Ages a secured cluster, and checks that no process grows. tests/harness/ageing/check.py does it."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 #!/usr/bin/env python3
 """raftkv and etcd under the same load: see benchmarks/cli.py, docs/operating/performance.md, and --help."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -16,8 +16,6 @@ A name in parentheses is the method that runs the coroutine, in place of `Portal
 `Users` has no background tasks, so it is the other way round: `AsyncUsers` runs the methods of its twin in a thread.
 """
 
-from __future__ import annotations
-
 import argparse
 import ast
 import re

@@ -1,8 +1,6 @@
 #!/usr/bin/env python3
 """Faults on the real processes of a cluster under load, and then the verdict. tests/nemesis/ does it."""
 
-from __future__ import annotations
-
 import faulthandler
 import sys
 from pathlib import Path

@@ -1,8 +1,6 @@
 #!/usr/bin/env python3
 """Makes the screenshots of docs/: the pages of a real cluster, the playground, the lab and a replay, in Chromium."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import subprocess

@@ -4,8 +4,6 @@ With the rights for network namespaces, the members' own TCP meets the delay. Ot
 hides TCP's windows. Exit status 0: everything was measured. 1: something failed. 2: wrong usage.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

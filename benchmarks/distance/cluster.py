@@ -1,7 +1,5 @@
 """Three members with TLS between them, on the nemesis's network. Both systems get the same command line."""
 
-from __future__ import annotations
-
 import signal
 import socket
 import sys

@@ -1,7 +1,5 @@
 """What is measured for each row. A measurement raises RuntimeError or grpc.RpcError if the cluster does not do it."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import random

@@ -7,8 +7,6 @@ only if it is named: the calls of production on two installations of raftkv.
 Exit status 0: no call has failed. 1: something failed. 2: wrong usage.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

@@ -1,7 +1,5 @@
 """Workers that process a backlog of jobs. On both systems, one request acknowledges a job and takes the next."""
 
-from __future__ import annotations
-
 import inspect
 import math
 import time

@@ -1,7 +1,5 @@
 """Each kind of call on three nodes, and on one Redis that syncs each write. Redis has no replica, so it does less."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Iterator, Sequence

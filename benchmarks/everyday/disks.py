@@ -4,8 +4,6 @@ A preloaded library delays each sync of all servers. Four processes write withou
 times a second each. Redis syncs each write, and waits for one of its two replicas. Neither system has TLS.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import multiprocessing
 import os

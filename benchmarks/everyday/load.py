@@ -1,7 +1,5 @@
 """Repeats a call with many callers, and compares two rates."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,7 +1,5 @@
 """By how much a key or a job increases the resident memory of a node, with its share of the history and the log."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final

@@ -3,8 +3,6 @@
 Each has the cluster of `raftkv setup`, with an application's profile. A preloaded library may delay the nodes' syncs.
 """
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack

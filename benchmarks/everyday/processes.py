@@ -1,7 +1,5 @@
 """Calls as gunicorn and Celery make them: several processes, each with one blocking call at a time."""
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import random

@@ -5,8 +5,6 @@ runs once alone, and once with about the work of three nodes: it has two replica
 followed by WAIT for one of them.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import os
 import tempfile

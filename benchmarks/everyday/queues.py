@@ -4,8 +4,6 @@ Each has a cluster of its own, so that a cost that grows with the whole state sh
 takes a job, acknowledges it and puts another, so the queue keeps its length.
 """
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 from collections.abc import Callable, Iterator, Mapping, Sequence

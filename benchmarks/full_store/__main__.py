@@ -5,8 +5,6 @@ more than twice as much in the full store, plus 1 ms. It also shows how long oth
 keys, after the bulk load and after a restart.
 """
 
-from __future__ import annotations
-
 import argparse
 import io
 import sys

@@ -1,7 +1,5 @@
 """The adapters for Celery, Django and `limits`. Their workers' calls are made in this process."""
 
-from __future__ import annotations
-
 import threading
 from functools import cache
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The commands of the program `raftkv`, as the administrator runs them."""
 
-from __future__ import annotations
-
 import io
 import shlex
 from typing import Final

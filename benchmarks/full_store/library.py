@@ -1,7 +1,5 @@
 """The methods of the client, and of the objects that it returns. `AsyncClient` sends the same requests."""
 
-from __future__ import annotations
-
 import threading
 from itertools import islice
 from typing import Any, Final

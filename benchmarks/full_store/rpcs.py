@@ -1,7 +1,5 @@
 """The RPCs of etcd's API, and the requests of the web page and of monitoring."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import ssl

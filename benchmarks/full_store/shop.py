@@ -1,7 +1,5 @@
 """The application whose calls are measured, and its keys."""
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import threading

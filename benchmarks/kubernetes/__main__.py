@@ -5,8 +5,6 @@ member under load. The exit status is 1 if, on raftkv, there is an election that
 within five minutes, a request fails, a watch ends during the members' restarts, or an object is missing.
 """
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import subprocess

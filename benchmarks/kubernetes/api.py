@@ -1,7 +1,5 @@
 """A client of kube-apiserver that takes little processor time, since it shares the machine with what it measures."""
 
-from __future__ import annotations
-
 import json
 import re
 import ssl

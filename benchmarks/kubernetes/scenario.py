@@ -1,7 +1,5 @@
 """What is done to Kubernetes and its store, and what counts as a fault."""
 
-from __future__ import annotations
-
 import json
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Runs the servers of Kubernetes' control plane. They listen on 127.0.0.1 only, and call nothing else."""
 
-from __future__ import annotations
-
 import json
 import secrets
 import subprocess

@@ -4,8 +4,6 @@ The first table has the CPU time in the state machine, which every member spends
 client waits for a take from three nodes.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

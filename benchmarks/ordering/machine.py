@@ -4,8 +4,6 @@ Its arguments are the number of waiting jobs, their number of ordering keys, and
 line of its input, it prints the CPU time of a put, a take and an acknowledgement, in microseconds.
 """
 
-from __future__ import annotations
-
 import gc
 import itertools
 import sys

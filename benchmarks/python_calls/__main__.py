@@ -5,8 +5,6 @@ What idle nodes call meanwhile is subtracted. It needs the plain form, and a clo
 Exit status 0: no row has grown by more than the tolerance. 1: one has, or something failed. 2: wrong usage.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """Counts the calls of Python functions in a process. As a program, it runs a node that reports its counts."""
 
-from __future__ import annotations
-
 import _thread
 import os
 import runpy

@@ -3,8 +3,6 @@
 This program also runs with the package of an earlier release, so it may use only what that one has.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -4,8 +4,6 @@ history, and the members' comparison of their states.
     python -m benchmarks.sizes.backup [--megabytes 1500] [--value-bytes 100000] [--only WORK ...]
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

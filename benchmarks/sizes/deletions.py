@@ -5,8 +5,6 @@
 python -m benchmarks.sizes.deletions [--keys N] [--leases N] [WORK ...]
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from collections.abc import Callable, Iterator

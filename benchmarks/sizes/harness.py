@@ -7,8 +7,6 @@ with three_nodes() as cluster:
     print(f"the work: {seen}")
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 import threading

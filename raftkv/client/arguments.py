@@ -1,8 +1,6 @@
 """Checks the arguments of the client library's methods. An invalid one raises an Error that is also a ValueError or a
 TypeError."""
 
-from __future__ import annotations
-
 import inspect
 import logging
 import math

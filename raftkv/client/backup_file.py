@@ -5,8 +5,6 @@ can be restored. Only when all data is checked and synced does it rename the fil
 is always complete, even if the client or its machine has crashed. The next backup overwrites a remaining `.part`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Iterator

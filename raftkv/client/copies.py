@@ -9,8 +9,6 @@ The objects of an `AsyncClient` have no portal, so it is unknown when the progra
 therefore not reused but *parked*: it closes its parts, and opens new ones if such an object is used again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from collections.abc import Callable

@@ -5,8 +5,6 @@ reached the log: it may have been applied, may be applied later, or may never be
 sent, and the client could not find out its result.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import Any, Final
 

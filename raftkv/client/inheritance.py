@@ -12,8 +12,6 @@ With gevent's `patch_all(thread=False)`, the client's threads remain native thre
 run. Only a wait for a future blocks all greenlets.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import time

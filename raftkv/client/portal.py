@@ -1,7 +1,5 @@
 """Lets the blocking objects of a `Client` run the coroutines of their asyncio twins (tasks.py)."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from typing import Any, Generic, TypeVar
 

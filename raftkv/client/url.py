@@ -5,8 +5,6 @@ Further addresses may also follow the first after commas, but `urllib.parse` ref
 No error quotes the URL or a part of it, since any part of a mistyped one may be the password.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from pathlib import Path

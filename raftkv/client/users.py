@@ -3,8 +3,6 @@
 A change that may have been made is not sent again: if its response is lost, its outcome is unknown.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, Literal, TypeVar, get_args

@@ -1,7 +1,5 @@
 """What all adapters need: one client for each cluster in a process, keys of any length, and retries in an outage."""
 
-from __future__ import annotations
-
 import atexit
 import hashlib
 import time

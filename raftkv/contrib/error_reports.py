@@ -5,8 +5,6 @@ LOCATION or BROKER_URL do not look like secrets. The reporter is wrapped, since 
 setting, and would replace the project's filter.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from functools import cache, wraps

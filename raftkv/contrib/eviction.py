@@ -1,7 +1,5 @@
 """Warns if the data of tasks lies under an evicting quota, and refuses a value that would empty one."""
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 from typing import Final

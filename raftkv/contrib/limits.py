@@ -4,8 +4,6 @@ A hit is first recorded and then checked, so concurrent hits never exceed the li
 of the process. The form of their keys must not change, or the counts would be lost at an upgrade.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

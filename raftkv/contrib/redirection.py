@@ -4,8 +4,6 @@ A framework reads its settings before the first test, so they name the developer
 create the adapter's client again by itself.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import threading

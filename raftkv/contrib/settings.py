@@ -3,8 +3,6 @@
 No message quotes a URL or the value of an option, since either may hold a password.
 """
 
-from __future__ import annotations
-
 import inspect
 import logging
 import re

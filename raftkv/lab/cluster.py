@@ -1,7 +1,5 @@
 """A simulated cluster without a clock. Only steps change it, and any list of steps can be played on any solution."""
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 from raftkv.lab.interface import FOLLOWER, LEADER, AppendEntries, Effects, Entry, RequestVote, Saved, Server

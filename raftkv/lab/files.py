@@ -1,7 +1,5 @@
 """Reads and writes the files that the user names to `raftkv lab`. Both functions raise WrongUsage."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from raftkv.common.system.text_file import SMALL_FILE_BYTES, NotText, decoded, has_foreign_bytes, read_limited

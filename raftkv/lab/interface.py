@@ -26,8 +26,6 @@ The judge reports these steps as mistakes at once. A node must not:
 * clear its vote in the current term when it steps down as the leader.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 FOLLOWER: Final = "follower"

@@ -1,7 +1,5 @@
 """Searches for a run that breaks a solution, and shrinks it. Its limits count steps, so all machines agree."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import combinations

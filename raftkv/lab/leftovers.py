@@ -1,7 +1,5 @@
 """Finds the attributes that a leader has carried over from an earlier term in which it led, for a story's hints."""
 
-from __future__ import annotations
-
 from collections.abc import Sized
 
 from raftkv.lab.interface import Server

@@ -1,7 +1,5 @@
 """The command `raftkv lab`. Exit status 1 means a mistake in the solution, so a problem with a file gives 2."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

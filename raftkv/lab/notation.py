@@ -1,7 +1,5 @@
 """Writes states, messages and a solution's own attributes as text, for stories and for the log of a running node."""
 
-from __future__ import annotations
-
 import reprlib
 from collections.abc import Iterator, Sequence
 from dataclasses import fields, is_dataclass

@@ -1,7 +1,5 @@
 """The lab's two parts: the classes and the budgets with which the judge tests a solution of each."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Runs a learner's source so that an endless loop ends, at the same point on each machine. This is no sandbox."""
 
-from __future__ import annotations
-
 import ast
 import builtins
 import gc

@@ -6,8 +6,6 @@ heartbeats, ignore candidates until its own timer has run out (diss. 4.2.3), or 
 (diss. 6.2).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftkv.lab.cluster import LOG, READS, Cluster, Step

@@ -4,8 +4,6 @@ A violation here is a step that no correct node may take. Any other departure fr
 departure does harm, properties.py or progress.py finds the harm.
 """
 
-from __future__ import annotations
-
 from raftkv.lab.interface import FOLLOWER, LEADER, AppendEntries, AppendReply, Effects, Entry, RequestVote
 from raftkv.lab.part2.interface import Reply, Request
 from raftkv.lab.properties import Properties, State, Violation, names

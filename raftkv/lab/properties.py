@@ -1,7 +1,5 @@
 """Checks the properties of the paper's figure 3, and that no read is stale."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

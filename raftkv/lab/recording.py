@@ -1,7 +1,5 @@
 """Turns a story into a recording for the page that replays the simulator's runs (web/page/replay.js)."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from raftkv.lab.cluster import Message

@@ -4,8 +4,6 @@ Purely random faults seldom reach the states of figures 7 and 8, so most scenari
 the details at random. They know nothing of a solution but its messages, and a step that is not possible is left out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from itertools import cycle
 from random import Random

@@ -1,7 +1,5 @@
 """Replays a run as a story: each step with the resulting state, and then the rule that was broken."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Judges a solution, or replays a saved story on it. This is the entry point for the command and the site's editor."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Lets a thread wait for a response, for no longer than its call's deadline."""
 
-from __future__ import annotations
-
 from typing import Final, Generic, TypeVar
 
 from raftkv.common.rpc.call import AnyCall

@@ -4,8 +4,6 @@ pytest imports this package wherever raftkv is installed, even if no test uses i
 other modules only when they are used.
 """
 
-from __future__ import annotations
-
 TYPE_CHECKING: bool = False  # as in raftkv/__init__.py
 if TYPE_CHECKING:
     from raftkv.testing.cluster import RaftCluster

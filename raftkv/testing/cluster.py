@@ -1,7 +1,5 @@
 """Runs a real cluster for a test."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """Controls one node of a test's cluster: its files and its process."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterable, Sequence
 from pathlib import Path

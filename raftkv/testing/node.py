@@ -5,8 +5,6 @@ sends commands. Each is a line with the new list of ports, which the node confir
 The node exits when the socket is closed.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

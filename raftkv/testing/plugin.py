@@ -24,8 +24,6 @@ a RuntimeWarning. In code that runs before the cluster's set-up or after its end
 RuntimeError.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -5,8 +5,6 @@ A helper process reserves a port at once, and starts a node on it when any proce
 stops the node and deletes the shared directory when its standard input ends, even if pytest is killed.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Makes certificates and their keys."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

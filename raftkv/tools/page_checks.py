@@ -1,7 +1,5 @@
 """Gives a node the checks of DOCTOR for its web page. The server imports no tool, so its starter passes them in."""
 
-from __future__ import annotations
-
 from raftkv.server.node.apis import Diagnose
 from raftkv.server.services.server import Server
 

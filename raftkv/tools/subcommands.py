@@ -1,7 +1,5 @@
 """The commands of `raftkv` that are programs of their own, and so do not exist at the prompt."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from importlib import import_module
 from typing import Final, NamedTuple

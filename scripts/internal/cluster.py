@@ -10,8 +10,6 @@ directory on its command line; no other process ever gets a signal.
 Only one command runs at a time (a lock on data/lock), and each can be repeated.
 """
 
-from __future__ import annotations
-
 import quietly  # before the rest
 
 # isort: split

@@ -10,8 +10,6 @@ An environment that the user has made is used if its Python works, and is never 
 Runs with any Python >= 3.10, and needs no packages.
 """
 
-from __future__ import annotations
-
 import quietly  # before the rest
 
 # isort: split

@@ -1,7 +1,5 @@
 """The nodes of a cluster on this machine: their files and their processes."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -4,8 +4,6 @@ It has to be imported first. A script that has done its imports calls `from_now_
 raftkv/tools/console/startup.py, since these scripts run where nothing is installed.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from typing import Any

@@ -3,8 +3,6 @@
 If that is impossible, the build fails. Without the variable, and in an editable installation, all is plain Python.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """Makes the package's description from README.md, for setup.py. On an index, relative links lead nowhere."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Makes the files of the lab's editor, for the manual's site (site_hooks.py). It uses the playground's Pyodide."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 import tarfile

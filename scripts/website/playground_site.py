@@ -1,7 +1,5 @@
 """Makes the files of the playground's static page, for the manual's site (site_hooks.py). It needs Node and npm."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import subprocess

@@ -3,8 +3,6 @@
 The plugin mkdocs-redirects moves only whole pages, and cannot follow a heading that has left a page which still exists.
 """
 
-from __future__ import annotations
-
 import json
 import posixpath
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Hooks for MkDocs (mkdocs.yml). They make a site of pages that are written to be read on GitHub."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 import sys

@@ -1,7 +1,5 @@
 """Makes the copy button of a transcript copy only the input, without the prompts and the output."""
 
-from __future__ import annotations
-
 import doctest
 import html
 import re

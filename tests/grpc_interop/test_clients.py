@@ -11,8 +11,6 @@ Go's and Node's are programs that read a command a line, and say OK or the name 
     deadline MS       a call that nobody responds to
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

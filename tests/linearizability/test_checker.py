@@ -1,7 +1,5 @@
 """The checker against examples, against the definition, and against a time limit."""
 
-from __future__ import annotations
-
 import itertools
 import math
 import random

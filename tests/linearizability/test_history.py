@@ -1,7 +1,5 @@
 """Recording, storing and showing histories."""
 
-from __future__ import annotations
-
 import threading
 from itertools import pairwise
 from pathlib import Path

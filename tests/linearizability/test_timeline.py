@@ -1,7 +1,5 @@
 """The picture of a violation is well-formed, and shows what explains it."""
 
-from __future__ import annotations
-
 import random
 import re
 import xml.etree.ElementTree as ET

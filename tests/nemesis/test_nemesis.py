@@ -1,7 +1,5 @@
 """Short runs of the nemesis, and its checks and reports."""
 
-from __future__ import annotations
-
 import random
 import re
 import signal

@@ -1,7 +1,5 @@
 """The simulated networks cut, delay and reset connections when a fault asks for it."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

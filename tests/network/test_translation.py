@@ -1,7 +1,5 @@
 """A cluster behind address translation, in network namespaces."""
 
-from __future__ import annotations
-
 import functools
 import shutil
 import subprocess

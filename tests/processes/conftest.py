@@ -1,7 +1,5 @@
 """Clusters for the tests of this directory. The report of a failed test shows the end of each node's log."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Generator, Iterator
 from pathlib import Path

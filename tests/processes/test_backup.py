@@ -1,7 +1,5 @@
 """Backup of a running cluster, restore, and a new cluster from the last surviving member."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A mistake on the command line or in config.ini gives one line on stderr and status 2, and changes nothing."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

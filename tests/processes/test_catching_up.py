@@ -1,7 +1,5 @@
 """Nodes that lack compacted entries get a snapshot, even if processes are killed during the transfer."""
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """What programs without this package rely on: the first fields on the wire, and the client program."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterator

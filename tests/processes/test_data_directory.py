@@ -1,7 +1,5 @@
 """A node refuses a data directory that is damaged, in use, or of another member or cluster."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

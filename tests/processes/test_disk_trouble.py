@@ -1,7 +1,5 @@
 """A cluster with a slow or a full disk, as docs/operating/guarantees.md describes it."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 from pathlib import Path

@@ -3,8 +3,6 @@
 strace delays the syncs and records when each ended, so that the test does not depend on what the program reports.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Sequence

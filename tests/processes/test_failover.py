@@ -1,7 +1,5 @@
 """Clients while nodes are killed, paused and started again."""
 
-from __future__ import annotations
-
 import itertools
 import re
 import threading

@@ -1,7 +1,5 @@
 """Nodes of different clusters refuse each other, even if they share addresses or data."""
 
-from __future__ import annotations
-
 import shutil
 
 from raftkv import Client

@@ -1,7 +1,5 @@
 """Leadership transfers, on request and when a leader is stopped."""
 
-from __future__ import annotations
-
 import re
 import sys
 import time

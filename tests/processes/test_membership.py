@@ -1,7 +1,5 @@
 """Membership changes of real clusters."""
 
-from __future__ import annotations
-
 import random
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Nodes without free file descriptors, or with too many waiting calls."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import resource

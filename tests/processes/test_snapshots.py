@@ -1,7 +1,5 @@
 """Nodes save snapshots and compact their logs while they are written to and killed."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections import deque

@@ -1,7 +1,5 @@
 """How a node starts and stops, and what it prints."""
 
-from __future__ import annotations
-
 import signal
 import stat
 import sys

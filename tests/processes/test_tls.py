@@ -1,7 +1,5 @@
 """Clusters with TLS: for clients, and between members, who prove to each other who they are."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import socket

@@ -1,7 +1,5 @@
 """The manual's examples run, and it names everything that the source offers."""
 
-from __future__ import annotations
-
 import ast
 import dataclasses
 import doctest

@@ -4,8 +4,6 @@ The same holds for the folders inside a folder. They and the modules beside them
 imports one that imports it, directly or through others.
 """
 
-from __future__ import annotations
-
 import ast
 from collections import defaultdict
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Releases: their contents, and that they work in an empty environment, with the oldest and the newest dependencies."""
 
-from __future__ import annotations
-
 import inspect
 import os
 import re

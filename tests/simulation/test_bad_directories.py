@@ -1,7 +1,5 @@
 """Clusters heal from bad directories, and the simulator finds the losses if a protection is taken out."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import count, islice
 

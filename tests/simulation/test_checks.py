@@ -1,7 +1,5 @@
 """Each check of the cluster's invariants can fail."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 
 import pytest

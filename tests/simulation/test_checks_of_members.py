@@ -1,7 +1,5 @@
 """Each check of a member's actions can fail, on real replicas with a changed state."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from contextlib import nullcontext

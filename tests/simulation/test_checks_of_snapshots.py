@@ -1,7 +1,5 @@
 """Each check of snapshots can fail."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftkv.core.raft.types import Entry, EntryKind, HardState, LogPosition, SnapshotMeta

@@ -1,7 +1,5 @@
 """Each scenario of contested leadership runs to its end, and one of them finds a bug that the algorithm once had."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

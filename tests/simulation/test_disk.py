@@ -1,7 +1,5 @@
 """The simulated disk: what survives a crash, what fails, and what can be damaged."""
 
-from __future__ import annotations
-
 import errno
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """What scenarios and the operator do when the leader has responded to their request for a membership change."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Faults of the simulated network."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from typing import Any

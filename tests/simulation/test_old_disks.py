@@ -1,7 +1,5 @@
 """Old disks of replaced members come back, and the scenario finds the bugs that it is made for."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

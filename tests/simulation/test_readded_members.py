@@ -1,7 +1,5 @@
 """Wiped members are added again repeatedly, and the scenario finds the bugs that it is made for."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The recording of a run contains the members' memory, and does not change the run."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from pathlib import Path

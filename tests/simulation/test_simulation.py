@@ -1,7 +1,5 @@
 """Whole runs violate nothing and are repeatable. tests/mutants shows that they find bugs."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Snapshots in the simulator, saved piece by piece."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.harness.simulation.etcd.service import virtual_time

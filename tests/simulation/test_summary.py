@@ -1,7 +1,5 @@
 """The summary of many runs, and when it reports a failure."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 

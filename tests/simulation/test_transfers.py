@@ -1,7 +1,5 @@
 """Each scenario of a leadership transfer runs to its end, and they find the bugs that they are made for."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

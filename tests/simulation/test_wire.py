@@ -4,8 +4,6 @@ Simulated members pass their messages as objects, real nodes encode them. So all
 decoded and compared here.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 

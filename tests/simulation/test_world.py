@@ -1,7 +1,5 @@
 """Virtual time, and the clocks of the machines."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

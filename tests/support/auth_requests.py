@@ -1,7 +1,5 @@
 """Random requests that change users and roles, and entries of the log with them."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """An HTTP/2 client that sends exactly the frames that a test gives it, and a server for it to connect to."""
 
-from __future__ import annotations
-
 import ctypes
 import socket
 import struct

@@ -1,7 +1,5 @@
 """Makes CAs and certificates for tests of TLS, in milliseconds each."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Programs that still use the client library when their process ends. `write` is the method that they write with."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -4,8 +4,6 @@ A compiled module has fixed constants, and its objects have fixed attributes of 
 left out there, since plain Python runs them.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Copies of the project, like a fresh clone."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from typing import Final

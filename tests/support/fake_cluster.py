@@ -16,8 +16,6 @@ they reach; afterwards the members behave as they should:
 As at a real server, a stream accepts no further write once one has been refused.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator

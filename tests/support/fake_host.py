@@ -1,7 +1,5 @@
 """A server on a fake node, and a client that knows only the first three fields of ServeClient."""
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """The users of a `FakeCluster`. All calls but Authenticate need a valid token."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import count
 from typing import Any

@@ -1,7 +1,5 @@
 """Stops a thread at a chosen line of a call, as a signal does at any line, and does something there."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections.abc import Callable, Iterator

@@ -1,8 +1,6 @@
 """The lease that a leader should have. The algorithm renews it only when something has changed; this computes it
 anew."""
 
-from __future__ import annotations
-
 from raftkv.core.raft.core import Raft
 from raftkv.core.raft.member import Leader
 from raftkv.core.raft.tracker.lease import LeaderLease

@@ -9,8 +9,6 @@ everything that the member has done, in order. Each input also returns the messa
     lone.step(lone.ack(2, match=5))              2's reply arrives
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass

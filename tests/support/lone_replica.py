@@ -1,7 +1,5 @@
 """Single replicas whose peers and callers the test plays."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """Reads single keys of a state machine, and computes a hash of its whole state, to compare members."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from hashlib import blake2b
 from typing import NamedTuple

@@ -17,8 +17,6 @@ sync does not write them.
 `truncate` adds take no space, and a write to them stops only at the end of a sector.
 """
 
-from __future__ import annotations
-
 import copy
 import errno
 import os

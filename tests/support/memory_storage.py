@@ -1,7 +1,5 @@
 """A storage in memory that can be told to fail. It has the same suite of tests as `Storage`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from raftkv.core.storage import memory

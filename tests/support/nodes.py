@@ -1,7 +1,5 @@
 """Whole nodes in one process, with real storage, real gRPC and real time."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection
 from contextlib import AbstractContextManager

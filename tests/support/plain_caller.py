@@ -1,7 +1,5 @@
 """A client of a single node that knows only the text form of requests."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import grpc

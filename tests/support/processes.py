@@ -5,8 +5,6 @@ A `Node` is `python raft_node.py ...`, with any options, words before it, or lim
 No test sleeps for a fixed time: `wait_until` checks a condition until it holds, and fails after a limit.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

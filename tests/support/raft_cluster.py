@@ -14,8 +14,6 @@ After each round the cluster checks what must hold between members: figure 3 of 
 one line for each event.
 """
 
-from __future__ import annotations
-
 import heapq
 import random
 from collections.abc import Callable, Mapping, Sequence

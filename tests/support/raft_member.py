@@ -1,7 +1,5 @@
 """The members and clients of a simulated cluster (raft_cluster.py)."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field

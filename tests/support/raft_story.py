@@ -1,7 +1,5 @@
 """Describes the messages and events of a simulated cluster in words."""
 
-from __future__ import annotations
-
 from raftkv.core.raft.messages import (
     AppendEntries,
     AppendEntriesReply,

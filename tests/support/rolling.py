@@ -1,7 +1,5 @@
 """A rolling restart while clients write."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Sequence

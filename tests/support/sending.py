@@ -1,7 +1,5 @@
 """A sender to a peer, and a scripted server that plays this peer."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor

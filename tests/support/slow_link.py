@@ -1,7 +1,5 @@
 """A TCP proxy that makes a server distant, or puts it behind a thin link."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterator

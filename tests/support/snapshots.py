@@ -1,7 +1,5 @@
 """Snapshots for tests."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -2,8 +2,6 @@
 
 The proxy still acknowledges what each end sends, and forwards nothing. New connections work."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Iterator

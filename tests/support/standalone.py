@@ -1,7 +1,5 @@
 """A `RaftCluster` for this repository's tests and benchmarks, whose nodes run as an operator starts them."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

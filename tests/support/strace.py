@@ -4,8 +4,6 @@ strace can *inject*: delay a call, or make it fail. It attaches to a running pro
 attached, every system call of the process takes some 50 us longer, not only the traced ones.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import re

@@ -1,7 +1,5 @@
 """Runs a program on a pseudo-terminal: types like a person, and waits for text to appear."""
 
-from __future__ import annotations
-
 import os
 import pty
 import re

@@ -1,7 +1,5 @@
 """Ports for tests are locked, with a single file."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Nodes that behave as on a virtual machine, whatever machine runs the tests."""
 
-from __future__ import annotations
-
 import struct
 import time
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ for the future of an `_async` method; `Tasks`, where each call is a task of an e
 begin a task, and `cancel` cancels it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

@@ -1,7 +1,5 @@
 """Checks a client's arguments for TLS and users, and opens its streams accordingly."""
 
-from __future__ import annotations
-
 import _thread
 import os
 import time

@@ -1,8 +1,6 @@
 """Which clusters pytest's fixtures have given the running test, and whether the process is isolated from all other
 clusters. `testing/` records that, and the client and the adapters (contrib/redirection.py) read it."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable

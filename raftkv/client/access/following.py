@@ -4,8 +4,6 @@ A client that a module creates at its import outlives the test that happens to i
 cluster that the adapters use at each moment (contrib/redirection.py), or the tests would depend on their order.
 """
 
-from __future__ import annotations
-
 import os
 from typing import Any
 

@@ -8,8 +8,6 @@ A test may fake the file system, as pyfakefs does by replacing `open`, `pathlib`
 So this module uses only `FileIO` and the functions in `_REAL`.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from contextlib import suppress

@@ -6,8 +6,6 @@ DIR/<machine>/          what one machine needs; all pods share DIR/kubernetes/
 DIR/<machine>/backup/   the profile of its scheduled backups
 """
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

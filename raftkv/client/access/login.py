@@ -8,8 +8,6 @@ the client searches with its current token, or without one. If members refuse th
 token, and the others only if that one does not respond soon.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from functools import partial

@@ -4,8 +4,6 @@ A profile is a folder with the files `addresses`, `ca.pem`, `client.pem` and `cl
 cert-manager's `ca.crt`, `tls.crt` and `tls.key` is one too, and may lack the addresses.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from pathlib import Path

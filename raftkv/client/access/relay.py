@@ -1,7 +1,5 @@
 """Asks a member to relay a stream to the leader. The search (search.py) decides when that is needed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

@@ -5,8 +5,6 @@ connects to each member once. Otherwise they would go on warning about the old c
 wait for the client's restart.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable, Iterable

@@ -3,8 +3,6 @@
 The worker's thread (runtime/worker.py) does all the work. The caller waits for a mailbox, and holds no lock.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import contextmanager

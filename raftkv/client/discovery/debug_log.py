@@ -6,8 +6,6 @@ a queue for the worker's thread. A call that succeeds at its first attempt never
 A line may have addresses, numbers and status codes, but no text of a refusal: that can name a key or a user.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """What the client knows of a member at one address. Only the search (search.py, routes.py) changes it."""
 
-from __future__ import annotations
-
 import math
 from enum import IntEnum
 from typing import Final

@@ -6,8 +6,6 @@ another cluster has taken most of their addresses, and that cluster was made fro
 Watches and mirrors follow that cluster without their client (watches/restored.py).
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar

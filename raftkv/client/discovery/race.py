@@ -6,8 +6,6 @@ connections while the earlier ones stay open, as in Happy Eyeballs (RFC 8305), a
 responds. Until then they carry only a request that has no effect.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftkv.common.protocol.member_call import CONNECT_S

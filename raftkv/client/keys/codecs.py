@@ -1,7 +1,5 @@
 """Converts between a program's values and the bytes in the store."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any, Final, Generic, Literal, TypeVar

@@ -1,7 +1,5 @@
 """The client's types for keys with their revisions, and the requests that read ranges of them."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from raftkv.client.arguments import NO_END, as_bytes, check_type, range_of_prefix

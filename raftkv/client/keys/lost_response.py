@@ -5,8 +5,6 @@ revision, whether `then` or `otherwise` was carried out, and whether a key was c
 can be read again from the history of the keys.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 
 from raftkv.client.errors import NotApplied, OutcomeUnknown

@@ -4,8 +4,6 @@ A `KeyScan` leaves out the keys that are created after its first page. Otherwise
 client adds keys as fast as the call handles them.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Awaitable, Callable
 from typing import Final

@@ -4,8 +4,6 @@ They are for keys that expire when nothing has happened for a while. Unlike a ti
 outage, in which nothing can happen.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 from typing import TYPE_CHECKING

@@ -8,8 +8,6 @@ turn might never end, and later updates of the key would time out. An exception 
 Or the caller's function may update the same key, and so wait for its own turn to end.
 """
 
-from __future__ import annotations
-
 import inspect
 import random
 from collections.abc import Callable

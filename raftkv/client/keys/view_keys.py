@@ -4,8 +4,6 @@ The lock `orders` has keys such as `orders/694d7f01c2a3b5e8`. A program may stor
 ticket only if it also has the lease that its name ends with (protocol/lock_keys.py).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """The driver of an `AsyncClient`: the caller's event loop sends the calls and reads the responses."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

@@ -9,8 +9,6 @@ The spare driver (interrupts.py, rule 5) has its own connection and session. Its
 futures, so callers run no I/O steps while there are any. Renewals and revocations use it too while a step is suspended.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from concurrent.futures import Future

@@ -1,7 +1,5 @@
 """Lets the calls of a client with `fail_fast` fail at once while the cluster is down."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

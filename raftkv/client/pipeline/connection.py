@@ -1,7 +1,5 @@
 """A connection for a client's calls. The supervisor decides its role. Only the driver uses its stream and `ping`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any, Final
 

@@ -8,8 +8,6 @@ A program need not look at its futures. So closing the client, and the end of th
 log how many have failed.
 """
 
-from __future__ import annotations
-
 import _thread
 import atexit
 import logging

@@ -1,7 +1,5 @@
 """State that threads share without a lock, because an interrupt could leave one held (interrupts.py, rule 1)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Generic, TypeVar, cast

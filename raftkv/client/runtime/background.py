@@ -1,7 +1,5 @@
 """The background thread: it runs the renewals of any client, and the watches of a `Client`, one coroutine at a time."""
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import types

@@ -1,8 +1,6 @@
 """The clock with which the client measures leases. The cluster counts a lease's time even while the client's machine is
 suspended, so this clock must not stop then."""
 
-from __future__ import annotations
-
 import time
 from typing import Final
 

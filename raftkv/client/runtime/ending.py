@@ -8,8 +8,6 @@ the background thread does the rest. This module recognizes that state, and has 
 cut short.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Awaitable, Callable, Iterator

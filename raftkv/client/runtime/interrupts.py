@@ -18,8 +18,6 @@ The locks of `concurrent.futures` are beyond this rule: pipeline/futures.py repl
 So are those of `logging`, which the program shares.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -6,8 +6,6 @@ one at a time (background.py). A `Client` has no event loop of asyncio: under ge
 share one thread of the system with the program's loop, which asyncio does not allow.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine

@@ -1,7 +1,5 @@
 """Runs blocking functions in new threads."""
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Callable
 from concurrent.futures import Future

@@ -4,8 +4,6 @@ Nothing here guards state with a lock (interrupts.py), and only the waiter ever 
 wait lets the other greenlets run.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import deque
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 Callers hand work over without a lock (interrupts.py): they append to a queue, and `wake` the thread.
 """
 
-from __future__ import annotations
-
 import _thread
 import logging
 import sys

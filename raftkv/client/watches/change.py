@@ -1,7 +1,5 @@
 """Waits until a key, or any key of a range, changes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from raftkv.client.errors import Compacted, Error

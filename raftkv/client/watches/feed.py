@@ -4,8 +4,6 @@ The buffer has a limit. When it is full, the client ends the watch at the member
 events, the client begins it again where it ended, and the member sends the missing events from its history.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial

@@ -9,8 +9,6 @@ leader for the current revision, and checks that the member has sent all events 
 these checks fail for long, the hub logs that. If the cluster has been replaced, it ends the watches with an error.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections import deque

@@ -1,7 +1,5 @@
 """Keeps an up-to-date copy of all keys with a prefix (`client.mirror`)."""
 
-from __future__ import annotations
-
 import inspect
 import logging
 import time

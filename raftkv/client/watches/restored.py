@@ -4,8 +4,6 @@ They get a session of their own for that. The client's other calls have to go on
 that the restored cluster may lack, such as the idempotency keys that it has recorded.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

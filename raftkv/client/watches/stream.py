@@ -4,8 +4,6 @@ A thread reads the connection. If the loop does not process the messages, the th
 stops sending. So the memory for waiting messages is limited.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

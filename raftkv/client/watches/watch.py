@@ -1,7 +1,5 @@
 """The iterators over events that `client.watch` returns, for asyncio and for threads."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Generator
 from contextlib import suppress

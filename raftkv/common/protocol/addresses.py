@@ -1,7 +1,5 @@
 """Parses and compares the addresses of members, and parses the list of members on a command line."""
 
-from __future__ import annotations
-
 import re
 import socket
 from collections.abc import Mapping, Sequence

@@ -1,8 +1,6 @@
 """What a node knows of the jobs and keys of contrib/celery, for its figures of a queue and its count of leases, and
 what the commands know of them. No result of the state machine depends on it."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Checks requests of etcd's API before they are carried out. These checks do not need the state."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable
 from typing import Final

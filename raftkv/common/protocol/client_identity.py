@@ -1,7 +1,5 @@
 """How a client describes its process to a member. The description is only shown, and decides no right."""
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

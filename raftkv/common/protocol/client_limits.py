@@ -3,8 +3,6 @@
 The node's log, its clients and DOCTOR share these texts.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 

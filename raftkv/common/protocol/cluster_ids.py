@@ -10,8 +10,6 @@ different ids. It does not order the clusters. The mark is a hash of the bytes b
 random bytes. The checksum is for datadir/restore.py.
 """
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from typing import Final
 

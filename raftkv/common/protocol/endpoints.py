@@ -1,7 +1,5 @@
 """Parses the places at which a node serves clients: `host:port`, or a URL as etcd has them."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from raftkv.common.protocol.addresses import AddressError, check_address, is_wildcard

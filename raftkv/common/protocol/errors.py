@@ -1,8 +1,6 @@
 """The errors of requests in etcd's API. Status and text are the same as etcd's, since clients check both. Only
 MALFORMED and the errors of increments, quotas and locks do not exist in etcd."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftkv.common.rpc import StatusCode

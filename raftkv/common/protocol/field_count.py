@@ -3,8 +3,6 @@
 A request's size says little about its memory: an empty submessage takes two bytes, but over 100 once it is decoded.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from google.protobuf.descriptor import FieldDescriptor

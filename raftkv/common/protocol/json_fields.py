@@ -1,8 +1,6 @@
 """Checks values of the JSON in a file. A right checksum proves only that the bytes are those that were written: a
 person who edits the file, or a snapshot from elsewhere, can have any content."""
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Ranges of keys as the requests of etcd's API name them: `key` and `range_end`."""
 
-from __future__ import annotations
-
 from typing import Final
 
 LARGE_DELETION: Final = 100

@@ -4,8 +4,6 @@ The arguments come in this order, and each part is optional: a `Key`, a `Value` 
 `Expected`. The third field of the log holds the numbers, each an i64, and then the last argument.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Callable

@@ -8,8 +8,6 @@ A *shared* lock, which is a semaphore or a lock for readers and writers, has tic
 kind of its claim. Clients of 1.0.0 wait with just the kind, and have to move by themselves.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from enum import Enum, auto

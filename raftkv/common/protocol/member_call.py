@@ -4,8 +4,6 @@ Each call resolves the member's host name again. So if the name gets another add
 was created again, the next call goes to the new address.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final, Protocol

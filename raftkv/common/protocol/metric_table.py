@@ -5,8 +5,6 @@ Prometheus' conventions: base units, and `_total` for counters and for nothing e
 scripts/generate_monitoring.py copies the rows to the manual.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Parses the setting TRUSTED_NETWORKS, and the IP addresses that are compared with it."""
 
-from __future__ import annotations
-
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 from typing import Final
 

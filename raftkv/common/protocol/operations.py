@@ -11,8 +11,6 @@ docs/maintaining/formats.md has the format. The headers of all operations are to
 without reading the data.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Container, Iterator, Sequence
 from dataclasses import dataclass, field

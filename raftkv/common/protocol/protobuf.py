@@ -7,8 +7,6 @@ compiled. A decoder returns None for anything unusual or malformed, and leaves i
 Before each field stands its tag: the field's number in the .proto file times 8, plus 2 for text, bytes or a message.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 LogEntry = tuple[int, bytes, bytes, int]

@@ -23,8 +23,6 @@ either, and count only with a value of the right form:
   whichever write has moved or deleted the job. So clients need not know these keys.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Iterable

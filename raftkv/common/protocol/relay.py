@@ -1,7 +1,5 @@
 """How a client that can't reach the leader asks another member to relay a call (api/relay)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 HEADER: Final = "raftkv-relay"

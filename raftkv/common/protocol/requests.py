@@ -1,7 +1,5 @@
 """Encodes the requests of etcd's API that change the state as operations of a batch."""
 
-from __future__ import annotations
-
 import struct
 from enum import IntEnum
 from typing import Final

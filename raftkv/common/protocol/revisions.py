@@ -1,7 +1,5 @@
 """Converts revisions. The state machine counts them from 0; etcd's API, and so the client library, from 1."""
 
-from __future__ import annotations
-
 
 def to_etcd(revision: int) -> int:
     return revision + 1

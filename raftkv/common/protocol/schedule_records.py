@@ -4,8 +4,6 @@ A record is only a help for the operator: claims alone decide what runs. Its wri
 compares the record with the claims. docs/maintaining/formats.md describes the format.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """What the node, DOCTOR and BACKUP must agree on about a member that lacks memory, disk space or its directory."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

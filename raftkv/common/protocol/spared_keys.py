@@ -4,8 +4,6 @@ These rules are part of the state machine: members would diverge if one changed.
 only a guess at what a key is for, so DOCTOR and the adapters instead warn of task data under an evicting quota.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftkv.common.protocol.lock_keys import DONE_MARK, SCHEDULE_MARK

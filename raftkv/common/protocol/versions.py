@@ -15,8 +15,6 @@ OLDEST_PEER_VERSION needs no reports, and a new cluster does not wait for a foun
 (node/settings.py).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final

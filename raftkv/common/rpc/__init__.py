@@ -37,8 +37,6 @@ priorities. It enforces deadlines.
   to the accepted calls.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 
 

@@ -11,8 +11,6 @@ A Python function costs 0.5 us when the processor's caches are cold. So the path
 before it calls the function for that case, which makes a single read a tenth faster.
 """
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Callable, Mapping

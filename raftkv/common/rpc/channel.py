@@ -1,7 +1,5 @@
 """A socket to which any thread can send without blocking."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from abc import ABC, abstractmethod

@@ -5,8 +5,6 @@ acceptor loop reads each new connection. At the first call, the connection moves
 first bytes of the connection show whether the client speaks TLS, HTTP/2 or HTTP/1.1.
 """
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The one type of error with which a call or a request fails, from the state machine to the transport."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from raftkv.common.rpc import StatusCode

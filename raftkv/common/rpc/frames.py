@@ -1,7 +1,5 @@
 """Encodes and decodes HTTP/2 frames (RFC 9113, sections 4 and 6): a head of nine bytes, then the payload."""
 
-from __future__ import annotations
-
 import struct
 from collections import deque
 from collections.abc import Callable

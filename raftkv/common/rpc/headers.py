@@ -6,8 +6,6 @@ refer to entries of the table. While the table does not change, these bytes have
 request is cached.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache

@@ -4,8 +4,6 @@ The package `hpack` does the same, but is slow: decoding a single field that cha
 the call. There is no encoder here: headers.py encodes the few headers that raftkv sends.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Any, Final
 

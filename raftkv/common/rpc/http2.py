@@ -5,8 +5,6 @@ the rest waits in its stream. There are no locks: only one thread at a time may 
 process all events in order before it calls `receive` again.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Any, Final, Generic, TypeVar

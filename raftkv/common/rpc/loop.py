@@ -6,8 +6,6 @@ time that a round spends on reading is limited. Only the function may block, on 
 can then read the connections, and counts as the loop's thread until the function returns.
 """
 
-from __future__ import annotations
-
 import math
 import select
 import socket

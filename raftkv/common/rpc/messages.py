@@ -1,8 +1,6 @@
 """Decodes gRPC messages from the payloads of HTTP/2 DATA frames. Each message has a head: one byte that says whether it
 is compressed, and four bytes with its length. A message may begin and end anywhere in a frame."""
 
-from __future__ import annotations
-
 import zlib
 from typing import Final
 

@@ -5,8 +5,6 @@ unary           has one request and one response; runs on the loop, where it mus
 streaming       runs in a worker thread, iterates over the requests, and yields the responses
 """
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable, Generator

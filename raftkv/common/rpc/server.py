@@ -5,8 +5,6 @@ calls, such as heartbeats, stay there. Any other connection moves to the loop of
 one that this method chooses (`Call.move`). Clients' TLS handshakes have a loop of their own.
 """
 
-from __future__ import annotations
-
 import socket
 import time
 from collections import Counter

@@ -5,8 +5,6 @@ incoming messages to a function at once. A slow function keeps the thread from r
 the server. After `hand_over` the stream has no thread, and its user reads.
 """
 
-from __future__ import annotations
-
 import errno
 import math
 import select

@@ -1,7 +1,5 @@
 """Chooses the transport of outgoing calls: the built-in one (stream.py), or grpcio (grpcio/stream.py)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, Protocol
 

@@ -12,8 +12,6 @@ On Windows, `time.monotonic` advances in steps of 15.6 ms before Python 3.13, wh
 `time.perf_counter` reads QueryPerformanceCounter there, which is precise and includes standby and hibernation.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable

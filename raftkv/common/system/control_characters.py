@@ -1,7 +1,5 @@
 """Finds and escapes the characters with which a stored name could control a terminal, or forge a line of output."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

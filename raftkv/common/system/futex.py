@@ -4,8 +4,6 @@ Unlike a pipe, it needs no descriptor, and a forked child shares nothing of it. 
 with musl and old versions of glibc. Only timed_waits.py imports this module, and only if the interpreter needs it.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import struct

@@ -1,7 +1,5 @@
 """Identifies the machine that runs this process, and finds out whether it is physical."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 import socket

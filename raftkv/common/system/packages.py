@@ -5,8 +5,6 @@ browser. All other programs refuse to start: a node in production must not be sl
 Programs import this module first, so it imports little.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from importlib.util import find_spec

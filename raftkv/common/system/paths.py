@@ -1,7 +1,5 @@
 """Parses paths that a user has written on a command line, in a file or in the environment."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What a node needs of its platform. Programs import this module first, so it imports little."""
 
-from __future__ import annotations
-
 import sys
 from importlib.util import find_spec
 

@@ -4,8 +4,6 @@ These two libraries replace threads by greenlets, and sockets by ones that switc
 program may do this after it has imported raftkv, so nothing here may be decided or looked up at import.
 """
 
-from __future__ import annotations
-
 import _thread
 import errno
 import os

@@ -1,7 +1,5 @@
 """Shows the progress of a long command on a terminal."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

@@ -4,8 +4,6 @@ A program on Windows cannot tell whether its user has PowerShell or cmd.exe. So 
 PowerShell's syntax where there is no common one. Commands for other machines use `shlex`.
 """
 
-from __future__ import annotations
-
 import ntpath
 import os
 import re

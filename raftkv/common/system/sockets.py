@@ -5,8 +5,6 @@ This module is never compiled, so that the compiled ones need not ask where they
 
 # ruff: noqa: RET505 (mypy skips the code of another platform only in an `else`)
 
-from __future__ import annotations
-
 import errno
 import math
 import os

@@ -5,8 +5,6 @@ itself. So each node of a process gets the exceptions of all its threads, includ
 Without a handler, Python prints the exception as usual.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

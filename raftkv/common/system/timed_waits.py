@@ -9,8 +9,6 @@ that wait on a futex. Elsewhere they return the standard library's own.
 replaced the threads. A program may patch at any time, so each wait looks that up anew.
 """
 
-from __future__ import annotations
-
 import concurrent.futures
 import math
 import queue

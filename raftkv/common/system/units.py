@@ -1,7 +1,5 @@
 """Parses times and sizes with units: `500 ms`, `2s`, `64 MiB`. A number without a unit means seconds or bytes."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final

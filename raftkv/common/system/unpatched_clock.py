@@ -4,8 +4,6 @@ freezegun replaces `time.monotonic` in every module, but only for some callers, 
 the function itself. A deadline from such a clock lies decades from the real ones, also after the test has ended.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """The functions of Winsock that Python does not offer. Only sockets.py imports this module."""
 
-from __future__ import annotations
-
 import ctypes
 import math
 import socket

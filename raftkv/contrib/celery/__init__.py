@@ -4,8 +4,6 @@ Celery also imports it by itself: for the setting `broker_transport` before the 
 backend's entry point only when it first needs a result. So a worker is also prepared if that signal has passed.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

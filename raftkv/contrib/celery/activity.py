@@ -1,7 +1,5 @@
 """Finds out whether a worker is running a task or only keeps it, so that DOCTOR can tell hung tasks from others."""
 
-from __future__ import annotations
-
 import time
 from typing import Any, ClassVar
 

@@ -5,8 +5,6 @@ next worker that takes the job moves it to the end of the queue instead, as a ne
 decided at the take, since a task may end the whole worker.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import re

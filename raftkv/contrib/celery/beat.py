@@ -4,8 +4,6 @@ The processes hold an election, and only its leader sends tasks. It records each
 the task, and a new leader continues from these records. docs/maintaining/formats.md describes the keys.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

@@ -1,7 +1,5 @@
 """Reports what the leading beat does, for its row in SCHEDULES. All entries of an application share that row."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

@@ -4,8 +4,6 @@ A last run that lies far in the future comes from a clock that was ahead, or is 
 process cannot tell which, so it keeps two times: it goes by the earlier one until its clock reaches the later one.
 """
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta, tzinfo
 from typing import Final, NamedTuple
 

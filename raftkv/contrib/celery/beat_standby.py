@@ -6,8 +6,6 @@ a name, and two may have the same. So a standby also compares the default queues
 runs of its entries. It only warns of these differences, since a deployment causes them too.
 """
 
-from __future__ import annotations
-
 import socket
 from time import monotonic
 from typing import Any, Final

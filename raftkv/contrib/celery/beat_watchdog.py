@@ -4,8 +4,6 @@ This takes a thread, because Celery blocks beat's own thread while it connects t
 does not respond can block it for many minutes.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from contextlib import suppress

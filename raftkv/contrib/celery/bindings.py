@@ -5,8 +5,6 @@ That key has the queue's lease, which each use renews. The arguments of a queue 
 exchange.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

@@ -8,8 +8,6 @@ pieces/<queue>/<job id>/    a large message (pieces.py); a broadcast has no queu
 sent/<hash>                 shows that a task has sent its retry or its successor
 """
 
-from __future__ import annotations
-
 import hashlib
 import time
 from collections.abc import Mapping

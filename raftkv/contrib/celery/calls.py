@@ -1,7 +1,5 @@
 """What a blocking call of the broker or the result backend does in an outage, on a full store, or without access."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import deque

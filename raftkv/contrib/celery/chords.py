@@ -7,8 +7,6 @@ value of `count` is the id of that part, so that only the last one sends the bod
 These keys expire when no part has ended for a while. No part can end in an outage, so they have leases.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Decides which of the options that kombu declares take effect, and warns of the others."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ A connection in Celery's pool outlives a test, and kombu declares a queue only o
 binding in the next test's cluster, a routed task would reach no queue.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 from weakref import WeakValueDictionary

@@ -5,8 +5,6 @@ may be paused or cut off, and another one gets the task. Celery has no hook for 
 gets a check at the last moment at which its pool allows one.
 """
 
-from __future__ import annotations
-
 import sys
 from functools import lru_cache, partial
 from typing import Any

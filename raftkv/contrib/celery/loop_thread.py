@@ -4,8 +4,6 @@ A green thread would not do: a task that computes would keep it from renewing th
 loop in a real thread. Green locks don't work between real threads, so a caller waits at a socket.
 """
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import socket

@@ -3,8 +3,6 @@
 The pieces are written before the pointer, under a random name, so a reader never sees parts of two values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final, TypeVar

@@ -8,8 +8,6 @@ the job by a lease. If the lease ends, another worker gets the job.
 A commit takes longer than a short task. So a busy receiver takes and settles jobs in batches, which share a commit.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """Converts Celery's settings for Redis or RabbitMQ that ask for TLS or a login, and warns of those without effect."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Celery's result backend. Results are keys under `celery/results/`, with `result_expires` as their time to live."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections import UserList

@@ -30,8 +30,6 @@ Tasks, messages and results expire as follows:
   285 years is shortened to that.
 """
 
-from __future__ import annotations
-
 import math
 import selectors
 import time

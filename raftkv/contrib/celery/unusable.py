@@ -4,8 +4,6 @@ Such a task belongs to another application, or to a newer version of this one, s
 Celery's signals for these cases come only after it has discarded the message, so this wraps the consumer's methods.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache, wraps
 from typing import Any

@@ -1,7 +1,5 @@
 """Django's backends `Cache` and `TaskBackend`. As an installed app, this package adds the command `raftkv_worker`."""
 
-from __future__ import annotations
-
 from raftkv.contrib.django.cache import Cache
 from raftkv.contrib.error_reports import hide_passwords_from_django
 

@@ -11,8 +11,6 @@ the old session stays, and saving raises the error. This does not apply to the e
 sessions in the database.
 """
 
-from __future__ import annotations
-
 import math
 import pickle
 import re

@@ -1,7 +1,5 @@
 """Gives a cache with the option MAX_BYTES an evicting quota."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from importlib import import_module

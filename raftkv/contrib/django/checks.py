@@ -1,7 +1,5 @@
 """Warns of a cache's LOCATION on which Sentry's integration for Django fails."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any, Final
 from urllib.parse import urlsplit

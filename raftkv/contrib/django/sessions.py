@@ -7,8 +7,6 @@ Like Django's database engine, this one saves a session only if it still exists,
 check and the write are atomic, except on another cache backend, or on a subclass of raftkv's that overrides `set`.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from asgiref.sync import sync_to_async

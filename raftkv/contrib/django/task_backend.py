@@ -5,8 +5,6 @@ One transaction creates both. A worker stores the result before it acknowledges 
 whether the task has finished. The record expires only after that.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -7,8 +7,6 @@ Python lets only the main thread handle signals. So that tasks can, each queue g
 thread. The processes act as one: all stop when one of them does, and none outlives the first.
 """
 
-from __future__ import annotations
-
 import json
 import mmap
 import multiprocessing

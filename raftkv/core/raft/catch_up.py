@@ -8,8 +8,6 @@ The log usually shows this after a restart, since it binds the member's vote to 
 for a learner, the driver stores the index.
 """
 
-from __future__ import annotations
-
 from raftkv.core.raft.member import Member
 from raftkv.core.raft.types import NOT_CAUGHT_UP
 

@@ -11,8 +11,6 @@ next one.
 docs/maintaining/formats.md has the encoded form, which is the same in the log, in messages and in snapshots.
 """
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping

@@ -7,8 +7,6 @@ committed. A new member is first a learner, and gets its vote when it has caught
 A leader that is removed continues until the removal is committed, without counting itself.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

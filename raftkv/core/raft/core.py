@@ -12,8 +12,6 @@ priority.py, stalls.py, reachability.py, durability.py, configuration_change.py,
 catch_up.py. Numbers in comments are sections of the Raft paper, unless they say "dissertation".
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field, replace
 from typing import Any, Final

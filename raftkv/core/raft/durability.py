@@ -9,8 +9,6 @@ members again, because a read of an expired key waits for an entry. The driver m
 committed in this way: a leader knows them by `Member.unstored_index`, and a follower by `refuses_writes`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from typing import Final

@@ -5,8 +5,6 @@ votes only for a candidate whose log is at least as up-to-date as its own. The c
 configuration, and counts each vote only from the incarnation that the configuration names (incarnations.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Final

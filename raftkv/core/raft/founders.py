@@ -6,8 +6,6 @@ So in the log, the writes come after the entry that binds the votes, and every m
 entry.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

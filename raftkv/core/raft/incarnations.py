@@ -18,8 +18,6 @@ The leader binds such a vote once there are several members, and it has heard fr
 0.1.0, the votes of all founding members begin unbound.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

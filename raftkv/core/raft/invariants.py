@@ -4,8 +4,6 @@ This happens in production, too: a member that violates an invariant stops befor
 cheap, and build a message only if one fails. Tests check the invariants *between* members (Raft paper, figure 3).
 """
 
-from __future__ import annotations
-
 from raftkv.core.raft.log import InvariantBroken
 from raftkv.core.raft.member import Candidate, Leader, Member, Observed
 from raftkv.core.raft.tracker.lease import LeaderLease

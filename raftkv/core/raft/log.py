@@ -16,8 +16,6 @@ The store still has the old log until the driver has installed the snapshot ther
 is read from the store.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Sequence
 from typing import Protocol

@@ -4,8 +4,6 @@ A change of role replaces the role's object. So the votes, the followers' progre
 waiting reads of one term can't be mistaken for those of a later term.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections import deque

@@ -1,8 +1,6 @@
 """The messages between members. Their names are those of the Raft paper (figures 2 and 13) and the dissertation
 (TimeoutNow, 3.10)."""
 
-from __future__ import annotations
-
 from dataclasses import KW_ONLY, dataclass, field
 from enum import IntEnum
 

@@ -14,8 +14,6 @@ up-to-date voters that respond within one heartbeat interval. If a member has re
 new writes can show that its disk has recovered.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftkv.core.raft.durability import can_store

@@ -10,8 +10,6 @@ The leader hands over only to a voter that a quorum without the leader can conne
 members, such as an outage of DNS, changes no leader. The leader then stays, and reports the problem.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftkv.core.raft.member import Follower, Leader, Member

@@ -5,8 +5,6 @@ the read has arrived. Usually the driver has got that confirmation already (repl
 until a quorum has acknowledged a new round of requests.
 """
 
-from __future__ import annotations
-
 import math
 
 from raftkv.core.raft.member import Leader, Member, WaitingRead

@@ -1,7 +1,5 @@
 """Log replication (Raft paper, 5.3 and 5.4.2), and snapshots for followers that need compacted entries (7)."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import replace

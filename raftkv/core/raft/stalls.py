@@ -12,8 +12,6 @@ Otherwise only it could win again, and could then serve no reads either. So it k
 A member that has the stalled entries would probably fare no better, so it lets the others stand first (elections.py).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftkv.core.raft.member import Follower, Leader, Member, StallResignation

@@ -15,8 +15,6 @@ A target with a backlog (tracker/backlog.py) would serve nothing until it has ap
 stay chooses such a voter, and only for lack of a better one.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

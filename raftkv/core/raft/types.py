@@ -3,8 +3,6 @@
 All are immutable. Indexes and terms begin with 1; 0 means "before the first" or "none".
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum

@@ -4,8 +4,6 @@ To measure each write would cost too much, so there is a pause after each measur
 compares the time with `due_at` after each round, that is, after each call of `Replica.run_round`.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

@@ -10,8 +10,6 @@ log. A member that is past the index or is still saving gives no hash, and a mis
 Only replies are evidence, because they come from a member's own address. A request may come from a copy of a member.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable, Mapping, Set
 from dataclasses import dataclass

@@ -7,8 +7,6 @@ never waits. If the writers do not return in time, because they pause or are dis
 less often. ext4 batches the commits of its journal in a similar way.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 _LONGEST_WAIT_S: Final = 0.05

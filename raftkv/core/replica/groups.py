@@ -4,8 +4,6 @@ Most programs send one write at a time from each process. Every member does some
 so a GROUP entry saves what a client's batch saves. No write waits for a group to fill.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final
 

@@ -6,8 +6,6 @@ pausing (`must_hurry`). If that does not suffice, the writes have to wait (`allo
 They also wait from a save that has failed for lack of space until the next one begins, since they use up its space.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Final

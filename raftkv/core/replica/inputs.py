@@ -1,7 +1,5 @@
 """The inputs of a `Replica`, and its responses to them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol

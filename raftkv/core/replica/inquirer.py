@@ -8,8 +8,6 @@ This module has no I/O, threads or clock. Its driver supplies the links, the tim
 that need not hold the replica's lock.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Final, Generic, TypeVar

@@ -14,8 +14,6 @@ overtake them, so heartbeats, votes and reads are never delayed. So do settings 
 settings begin it. A follower whose entries are throttled marks its replies as busy (`Replica._send_all`).
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable

@@ -5,8 +5,6 @@ need another snapshot, and so on. So the leader keeps them for as long as they f
 follower cannot catch up at this rate of writes, and the leader reports that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

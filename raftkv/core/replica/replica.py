@@ -5,8 +5,6 @@ replica carries this out in the order that makes it safe. It has no threads, clo
 simulator run the same code.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 import random

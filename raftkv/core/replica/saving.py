@@ -1,7 +1,5 @@
 """Writes the state machine's state to a snapshot file, and loads it at the start."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Generator
 from dataclasses import dataclass, field

@@ -19,8 +19,6 @@ A save is slow, so that clients hardly notice it. It is *urgent* while a backup 
 the writes: until it ends, the frozen state keeps every value in memory that they replace (headroom.py).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Reads a stopped node's state for a program. `Storage` can't do that: it writes when it opens a directory."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack, closing

@@ -3,8 +3,6 @@
 A key ends only by an entry that deletes it. If a read hid an overdue key instead, the next leader could show it again.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Counts what a state machine applies, for metrics. The counts are not part of the replicated state."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftkv.common.protocol.celery_jobs import is_control_queue

@@ -12,8 +12,6 @@ of its dicts. Once the part has all records of its small dict, writes go only to
 records, because a thread that reads without the replica's lock may still be looking there.
 """
 
-from __future__ import annotations
-
 import sys
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """The effects of the operations on plain keys and counters. operations.py has the rules for an effect."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

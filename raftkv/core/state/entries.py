@@ -5,8 +5,6 @@ the check and before the entry is applied. If a right has been taken from any us
 machine refuses all operations of the entry. While authentication is enabled, it also refuses all unchecked entries.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

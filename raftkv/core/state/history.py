@@ -11,8 +11,6 @@ The history is part of the replicated state, and the leader writes the history's
 the same changes, and a client can continue its watch at any member.
 """
 
-from __future__ import annotations
-
 import weakref
 from bisect import bisect_left, bisect_right
 from collections import deque

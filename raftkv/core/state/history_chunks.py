@@ -4,8 +4,6 @@ An index costs half as much as applying the changes, so writes do not build it. 
 (services/kv/retention.py), or the first read that needs it.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence

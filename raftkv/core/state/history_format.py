@@ -5,8 +5,6 @@ appear in changes of this key. The file holds such a record only once. Elsewhere
 length, and tells `HistoryDecoder` to share the record again.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator, Mapping
 from typing import Final

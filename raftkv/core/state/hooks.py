@@ -1,7 +1,5 @@
 """What a state machine tells the node that runs it. No result depends on this."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, NamedTuple, Protocol
 

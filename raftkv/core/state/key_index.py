@@ -11,8 +11,6 @@ instead, although a frequent `popitem` waits too. A node that is never idle sort
 may scan at any time. A write that reads or deletes a range cannot wait, so it searches the unsorted keys.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Generator, Iterable, Iterator
 from heapq import merge

@@ -10,8 +10,6 @@ is the one to evict if there are too many. Writes of an unknown session are refu
 whether they were applied before.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace

@@ -9,8 +9,6 @@ Every member applies the effect, also when it replays an old log. So an effect d
 is released, it may change only from a new `Store.cluster_version` on.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from functools import cache

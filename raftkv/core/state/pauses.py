@@ -1,7 +1,5 @@
 """Lets other threads run during long work."""
 
-from __future__ import annotations
-
 import io
 import time
 from collections.abc import Callable, Iterable, Iterator

@@ -3,8 +3,6 @@
 Both are payloads of SETTINGS entries. No result of an operation depends on them.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from contextlib import suppress

@@ -13,8 +13,6 @@ values of 100). The garbage collector would also visit each object, which stops 
 Snapshots contain the records in this encoding.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 from typing import Final

@@ -1,7 +1,5 @@
 """Estimates when a revision was written. Keys have no times, and people want to know how long a job has waited."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from typing import Final
 

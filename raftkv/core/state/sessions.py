@@ -7,8 +7,6 @@ The batches of a busy client have hundreds of sequence numbers, nearly always co
 results are DONE. So a session stores one range of numbers with the result DONE, and all other results one by one.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from raftkv.common.protocol.operations import DONE, Fields, Result

@@ -10,8 +10,6 @@ AUTH frame, whatever its size. `decode` reads frame by frame. Neither holds the 
 keys of leases are not sorted, so the files of equal states may differ.
 """
 
-from __future__ import annotations
-
 import json
 import struct
 from collections.abc import Iterable, Iterator

@@ -4,8 +4,6 @@ A write that creates or deletes a key only adds it to a list of changed keys. If
 at once, it would hold the replica's lock for seconds, and the other members would elect a new leader.
 """
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator

@@ -7,8 +7,6 @@ The order of the keys differs between processes, and sorting them would take too
 are added up. They are squared first: a CRC is linear, so two keys that swap their records could keep the plain sum.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterator
 from hashlib import blake2b
 from itertools import islice

@@ -7,8 +7,6 @@ Only the thread that holds the replica's lock may use the store. Methods that an
 records with `CopyOnWriteDict.get`, and records never change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 

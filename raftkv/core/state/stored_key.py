@@ -1,7 +1,5 @@
 """Finds the object that a dict holds as its key, so that an index can share it instead of keeping a copy."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 

@@ -8,8 +8,6 @@ The state machine takes its limits from the log, never from a node's configurati
 limits.
 """
 
-from __future__ import annotations
-
 import struct
 from dataclasses import astuple, dataclass
 from typing import Final

@@ -4,8 +4,6 @@ A voter whose directory was put back to an older copy may vote twice, so a term 
 the same terms and indexes, but their NO-OPs differ (`TermSettings.cluster_id`).
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 from zlib import crc32
 

@@ -5,8 +5,6 @@ on, as batches with the auth revision under which they were allowed (entries.py)
 clients send them in batches.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftkv.common.protocol.operations import OPERATIONS, Code, Malformed, Operation

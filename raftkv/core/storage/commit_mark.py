@@ -8,8 +8,6 @@ The file is overwritten without a sync, so it may be old or invalid after a powe
 mark it has is true.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

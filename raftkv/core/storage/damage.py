@@ -10,8 +10,6 @@ A deleted file is replaced in the same way, unless it is still open: `committed`
 their descriptors. So the entries that are not committed yet, which no snapshot may include, are saved too.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections import deque

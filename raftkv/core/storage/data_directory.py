@@ -14,8 +14,6 @@ the next start writes all files again. But if another file shows that the member
 directory is damaged.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import errno
 import os

@@ -1,7 +1,5 @@
 """Opens and locks a data directory, and notices if its path no longer leads to it."""
 
-from __future__ import annotations
-
 import errno
 import os
 from typing import Final

@@ -9,8 +9,6 @@
   reports success, since the kernel marks the pages as clean. So a failed write or sync is never repeated.
 """
 
-from __future__ import annotations
-
 import copy
 import errno
 import hashlib

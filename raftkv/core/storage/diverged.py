@@ -3,8 +3,6 @@
 No node starts in such a directory, and none repairs it: it may hold the only copy of a write.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from typing import Final

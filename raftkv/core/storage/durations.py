@@ -1,7 +1,5 @@
 """A histogram of durations, for metrics."""
 
-from __future__ import annotations
-
 from typing import Final
 
 LIMITS_S: Final = tuple(0.001 * 2**n for n in range(14))

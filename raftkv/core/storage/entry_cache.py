@@ -1,7 +1,5 @@
 """Keeps the end of the log in memory, since followers usually need the latest entries."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -8,8 +8,6 @@ A snapshot may still be open for a follower or a backup when a newer one replace
 truncation: the reader can finish, and the space becomes free when it closes the file. Until then, the file is *held*.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections import deque

@@ -10,8 +10,6 @@ A snapshot is made in two steps. Any thread writes it to a new file, and an erro
 thread that holds the replica's lock makes it valid with `adopt_snapshot` or `install_snapshot`, whose errors are final.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, Protocol

@@ -4,8 +4,6 @@ A batch takes about 40 bytes, however many entries it has, and is found by binar
 entries from its first index on. The index drops the replaced entries, but they stay in their files.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator

@@ -4,8 +4,6 @@ It has the part of `LogStorage` that a replica uses. What `persist` was given is
 simulated by handing the same object to the next replica.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator, Sequence
 from types import SimpleNamespace
 from typing import cast

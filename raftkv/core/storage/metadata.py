@@ -10,8 +10,6 @@ that it replaces become obsolete, at the moment when this file is replaced.
 Version 1 of the format has no snapshots: its log begins with the first segment.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from dataclasses import asdict, dataclass

@@ -4,8 +4,6 @@ A path is looked up anew by each call. After a mount, a `mv` or the change of a 
 directory, whose files may be the only copy of other data. A check before each write would leave a gap.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import threading

@@ -4,8 +4,6 @@ Nothing deletes them, since they may hold the last copy of a write. So that they
 make more than MAX_FOLDERS.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable

@@ -8,8 +8,6 @@
 After the decision, files are only renamed. If that is interrupted, the next start completes it.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Callable, Iterator

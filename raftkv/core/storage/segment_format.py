@@ -10,8 +10,6 @@ frame, that frame had been durable and is damaged now. Otherwise a crash may hav
 (torn_write.py). Headers have a checksum of their own so that one can be recognised even if its body is missing.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from dataclasses import dataclass, field

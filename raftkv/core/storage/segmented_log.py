@@ -20,8 +20,6 @@ After a snapshot, whole segments at the front are dropped. The log then begins w
 entry `previous`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Iterator, Sequence

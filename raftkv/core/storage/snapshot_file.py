@@ -7,8 +7,6 @@ This module does not interpret the content (see state/snapshot_format.py). The f
 snapshot, and has its size and checksum, so that a starting node detects damage before it changes any file.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -13,8 +13,6 @@ All files are reached through the directory that was opened and locked, never by
 Nothing is repaired here except the unfinished end of the log: all other damage raises Damaged.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress

@@ -4,8 +4,6 @@ No node starts in such a directory until the operator deletes the file. Otherwis
 again and again, until it once fails to reach the other cluster, and serves.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from typing import Final

@@ -8,8 +8,6 @@ By chance, an interrupted write can look like a flipped bit. That happens about 
 and once in 500 for one of 1 MiB. The member is then repaired like a damaged one.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftkv.common.protocol.checksum import crc32c

@@ -7,8 +7,6 @@ Virus scanners and indexers open files for a moment, and Windows refuses many op
 changed nothing, so the operation is retried. A write or a sync is never retried.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import msvcrt

@@ -3,8 +3,6 @@
 A node may use all of these in each stage. The stage decides only which faults occur, and what the judge demands.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, Final, cast
 

@@ -4,8 +4,6 @@ holds, except that a node now has a clock, and that its log may begin after inde
 The manual's page "The lab, part 2" lists what the judge demands in each stage.
 """
 
-from __future__ import annotations
-
 import marshal
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass

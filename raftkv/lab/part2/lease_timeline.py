@@ -4,8 +4,6 @@ The judge does not know how long a solution's leases and promises are meant to l
 the texts here state only what has happened, and never which node is at fault.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 

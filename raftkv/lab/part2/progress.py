@@ -1,7 +1,5 @@
 """Demands the subjects of stages 5 and 6 once the faults have ended. Time now passes with each timer."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftkv.lab import progress as first

@@ -1,7 +1,5 @@
 """Checks the promises of InstallSnapshot, and excuses what leases and compaction change about the other messages."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from typing import Final

@@ -1,7 +1,5 @@
 """Knows the clients' writes and the right state at each committed index, and compares the nodes with them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftkv.lab import properties as first

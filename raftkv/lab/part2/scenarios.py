@@ -1,7 +1,5 @@
 """Generates the runs of the second part: the first part's scenarios with more faults, and some for each new stage."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 

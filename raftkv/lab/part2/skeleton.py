@@ -1,7 +1,5 @@
 """Turns a solution of the first part into the skeleton of the second."""
 
-from __future__ import annotations
-
 import ast
 import re
 from importlib import resources

@@ -1,7 +1,5 @@
 """Tells the steps of the second part, and shows each node's clock or data where the stage is about it."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Logs what a lab node does, in the notation of the judge's stories, and ends the process after an error."""
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The command `raftkv lab run`: checks the arguments, the port and the data directory, and starts the node."""
 
-from __future__ import annotations
-
 import argparse
 import io
 import logging

@@ -1,7 +1,5 @@
 """Translates between the lab's messages and those of raft.proto."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

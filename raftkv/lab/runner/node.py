@@ -7,8 +7,6 @@ Each timer and each peer has a thread, and gRPC serves each incoming RPC on a th
 state, and no thread holds it while it waits for the network.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import random

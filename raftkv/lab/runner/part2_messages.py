@@ -1,7 +1,5 @@
 """Translates the messages of the lab's second part: commands in entries, notes in votes, and snapshots in chunks."""
 
-from __future__ import annotations
-
 import ast
 import json
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """Extends node.py for a solution of the lab's second part: a clock, the solution's own state machine, and snapshots."""
 
-from __future__ import annotations
-
 import json
 import secrets
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ A method that skips the authenticator is open to anyone, so tests/modules/server
 any unknown method.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import partial

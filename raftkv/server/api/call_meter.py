@@ -1,8 +1,6 @@
 """Reports a client's single requests to the server's `Traffic`. A forwarded request is reported only by the member that
 forwards it."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Sequence
 from random import random

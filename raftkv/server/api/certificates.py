@@ -1,7 +1,5 @@
 """Describes the certificates that a node uses and has seen, for the administrator."""
 
-from __future__ import annotations
-
 from raftkv.common.rpc.tls.members import MemberTls
 from raftkv.common.rpc.tls.server import ClientAccess, ServerTls
 from raftkv.wire import raft_pb2 as wire

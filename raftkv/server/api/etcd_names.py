@@ -1,7 +1,5 @@
 """How etcd's API and the HTTP pages name the version and the alarms."""
 
-from __future__ import annotations
-
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 

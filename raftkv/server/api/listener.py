@@ -13,8 +13,6 @@ Watches and waits for a lock stay open indefinitely. When they take half of that
 connection's limit, for up to 10,000 such calls (`keep_open` in rpc/http2.py).
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable

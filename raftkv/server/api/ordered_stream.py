@@ -1,7 +1,5 @@
 """Responds to the requests of a bidirectional call in order, until the client has ended its side."""
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable

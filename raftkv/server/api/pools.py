@@ -11,8 +11,6 @@
 An exception in a pool either stops the node, or only ends its call (`Pools.note_bug`).
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from contextlib import suppress

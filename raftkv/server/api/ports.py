@@ -4,8 +4,6 @@ Members also use some of the clients' methods, and mark these calls with a heade
 tells which port the call is meant for. A firewall or TLS keeps others away from the members' port.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

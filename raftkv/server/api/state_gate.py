@@ -5,8 +5,6 @@ Both transports and the JSON gateway find their methods in one `Methods` object,
 or page without a kind is refused.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Mapping
 from contextlib import suppress

@@ -17,8 +17,6 @@ If S is the size of a snapshot, a node whose disk has plenty of space uses these
 * The log that a leader keeps while it sends a snapshot to a member: up to 2 S.
 """
 
-from __future__ import annotations
-
 from typing import Final, Literal, NamedTuple
 
 from raftkv.common.protocol.shortages import COPIES_ON_DISK

@@ -4,8 +4,6 @@ Each function that returns a field of `NodeConfig` takes `words`, which `raftkv-
 setting's name.
 """
 
-from __future__ import annotations
-
 import configparser
 import contextlib
 import dataclasses

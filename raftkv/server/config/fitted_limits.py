@@ -5,8 +5,6 @@ state machine treats it like any other limit. No member drops history by itself:
 so the replicas would diverge.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple

@@ -6,8 +6,6 @@ for lack of memory. `raftkv setup` uses it, and docs/operating/sizing.md gives o
 All sizes are in bytes. `state`, `history` and `unsent` are MAX_STATE_BYTES, MAX_HISTORY_BYTES and MAX_UNSENT_BYTES.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The settings of a node, with their defaults and what their values may be."""
 
-from __future__ import annotations
-
 import dataclasses
 import re
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ The members report no paths or names. For a file setting and HTTP_HOSTS, they re
 list such as CORS, they report a hash of its items.
 """
 
-from __future__ import annotations
-
 import hashlib
 from typing import Final
 

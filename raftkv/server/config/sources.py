@@ -6,8 +6,6 @@ use the prefix too, and Kubernetes sets variables such as RAFTKV_PORT=tcp://10.0
 service named raftkv: these are ignored.
 """
 
-from __future__ import annotations
-
 import configparser
 import re
 import string

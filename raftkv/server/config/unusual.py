@@ -1,7 +1,5 @@
 """Explains settings whose values are allowed but unusual: the user may have meant another unit."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftkv.common.system.packages import OF_NODE, describe_fallbacks

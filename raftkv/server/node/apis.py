@@ -1,7 +1,5 @@
 """Puts all APIs of a node on its server and its listener."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Like the snapshot thread, it works in short steps and sleeps in between, so that
 before the files, since the state stays frozen meanwhile, and other members wait for the result.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections import deque

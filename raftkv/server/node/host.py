@@ -1,7 +1,5 @@
 """What the server, the APIs and the calls between members may ask of a member."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -7,8 +7,6 @@ or if all members share that machine, and therefore its pauses.
 The second condition can end. The member then gives up the lease until its next start, and asks for no more promises.
 """
 
-from __future__ import annotations
-
 import logging
 
 from raftkv.common.protocol.addresses import is_loopback

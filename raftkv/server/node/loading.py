@@ -1,7 +1,5 @@
 """Rebuilds the state machine from a member's snapshot and log when the node starts."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable

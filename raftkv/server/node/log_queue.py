@@ -2,8 +2,6 @@
 thread of the node. If too many lines wait, further ones are dropped, and a line in their place says how many.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import threading

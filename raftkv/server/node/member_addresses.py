@@ -4,8 +4,6 @@ The log alone is not enough. A node that joins has no log yet, and a node that w
 from which it would have to get the entries that name this leader. So the node also asks the members that it knows.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress

@@ -4,8 +4,6 @@ Host names are resolved in the background: a lookup may hang, so no call waits f
 previous result, or an outage of the name server would split the cluster.
 """
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Callable, Iterable, Sequence

@@ -12,8 +12,6 @@ their creator (system/threads.py), so a method that the program's own thread cal
 one, as any round of the replica may.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import os

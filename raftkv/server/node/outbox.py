@@ -1,7 +1,5 @@
 """Carries the replica's messages to the other members, and their replies back to the replica's lock."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable

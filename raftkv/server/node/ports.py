@@ -1,7 +1,5 @@
 """Derives from the settings where a node listens, for whom, and which URLs its clients are told."""
 
-from __future__ import annotations
-
 from raftkv.common.protocol.addresses import canonical, is_loopback
 from raftkv.common.protocol.endpoints import Endpoint, parse_endpoints, split_list
 from raftkv.common.rpc.sockets.ports import SHARED, Audience, Port

@@ -16,8 +16,6 @@ the disk without a thread switch, which would cost 35 us.
 * After an exception in a round there is never another round, so the node sends nothing that depends on the failed one.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable

@@ -5,8 +5,6 @@
 A round calls back into the lock only to take the reads and heartbeats that must not wait for its end.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from typing import Any, Final

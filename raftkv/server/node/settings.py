@@ -1,7 +1,5 @@
 """Derives the configuration of each part of a node from its settings, and proposes those that all members share."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import replace

@@ -7,8 +7,6 @@ while memory or disk space is short, it does not sleep. (A process made by fork(
 lock that another thread held at the fork would stay locked there.)
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Generator
 from queue import SimpleQueue

@@ -1,7 +1,5 @@
 """What a node waits for when it starts and before it stops, so that a rolling restart keeps the cluster available."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable

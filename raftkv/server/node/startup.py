@@ -5,8 +5,6 @@ a new incarnation. That is done only if a leader knows this member, so a directo
 is.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager

@@ -1,7 +1,5 @@
 """Runs a node's periodic work in the thread *ticks*. That thread detects a hung disk, so it must never wait for one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Creates a node's TLS configuration from its settings."""
 
-from __future__ import annotations
-
 import logging
 import ssl
 from collections.abc import Collection, Iterable

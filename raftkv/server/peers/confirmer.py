@@ -8,8 +8,6 @@ The streams exist only while reads need them. The first reads after a pause do n
 heartbeats.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable

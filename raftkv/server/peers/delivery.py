@@ -1,7 +1,5 @@
 """Tells the algorithm whether a leader's entries and snapshots are arriving at its followers (raft/stalls.py)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from raftkv.core.raft.core import Raft

@@ -4,8 +4,6 @@ Each request has its sender's identity (`wire.Identity`). A request from another
 refused. So no data is corrupted if a cluster is started with the addresses of another one by mistake.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -9,8 +9,6 @@ Only the thread that holds the replica's lock may call the methods, except `repo
 whole.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Callable, Iterable, Mapping

@@ -4,8 +4,6 @@ A member without a leader polls its peers anyway (bootstrap/drivers/founding.py)
 repeats its line when the situation changes, and otherwise once a minute.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Mapping

@@ -1,8 +1,6 @@
 """The errors that etcd's API returns. If etcd has the same error, status and text are the same, since clients check
 both."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftkv.common.protocol.founding import AWAITS_INIT, AWAITS_USERS

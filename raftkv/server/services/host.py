@@ -1,7 +1,5 @@
 """The interface of the node that the server and the APIs use."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Protocol
 

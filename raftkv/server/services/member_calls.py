@@ -1,7 +1,5 @@
 """Calls other members for this one, with its transport, its certificate and its proof of membership."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from google.protobuf.message import DecodeError, Message

@@ -1,7 +1,5 @@
 """The signature that the server's methods share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -3,8 +3,6 @@
 The server, the APIs and the node each have one list of their parts. The parts tick and stop in the order of that list.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

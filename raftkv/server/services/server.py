@@ -1,7 +1,5 @@
 """What a member does for its callers. All APIs (raftkv/server/api) call this one object."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable

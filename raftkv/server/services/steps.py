@@ -5,8 +5,6 @@ is raised there instead. It goes on in the thread that has the outcome, which ma
 not block, except after `in_background`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from functools import partial
 from typing import Any, TypeVar

@@ -5,8 +5,6 @@ for activity each time, and wakes the others. So they react as soon as if they h
 work to wake them.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

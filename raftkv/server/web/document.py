@@ -4,8 +4,6 @@ Nothing is loaded from elsewhere, so the same page can come from a node, from th
 local cluster for experiments), or from a file with a recorded run of the simulator.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -4,8 +4,6 @@ All functions are safe from any thread and need no lock. So a member still respo
 replica's lock waits for a disk that hangs. But the values may come from slightly different moments.
 """
 
-from __future__ import annotations
-
 import json
 from bisect import bisect_left
 from typing import TYPE_CHECKING, Final, TypedDict

@@ -5,8 +5,6 @@ simulator. Times are in seconds on the clock of the observing process, or of the
 them have a meaning.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, TypedDict
 
 EVENT_KINDS: Final = {

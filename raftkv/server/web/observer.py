@@ -4,8 +4,6 @@ An `Observer` sends each member a few requests per second, regardless of the num
 some seconds after the last call. A member that is slow, paused or dead does not delay the view of the others.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections import deque

@@ -1,8 +1,6 @@
 """Explains the events that the cluster's web page shows: which rules of the Raft paper apply, and which code follows
 them."""
 
-from __future__ import annotations
-
 import ast
 from functools import cache
 from itertools import product

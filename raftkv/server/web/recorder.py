@@ -5,8 +5,6 @@ The events come from the algorithm itself (`Member.report`). Counting ends a few
 it does not slow a member that nobody watches.
 """
 
-from __future__ import annotations
-
 import os
 from collections import deque
 from typing import Any, Final, NamedTuple

@@ -3,8 +3,6 @@
 docs/learning/paper.md has all rules, with the functions that implement them and the tests that prove them.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 

@@ -1,7 +1,5 @@
 """Parses command-line arguments, for all programs."""
 
-from __future__ import annotations
-
 import argparse
 import re
 import sys

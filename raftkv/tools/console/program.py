@@ -1,7 +1,5 @@
 """Turns the errors of a program into one line on standard error and an exit status."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable

@@ -8,8 +8,6 @@ Each tool's package imports this module before all others. It does nothing unles
 Other programs that import a tool handle Ctrl-C themselves, and get a ModuleNotFoundError if a package is missing.
 """
 
-from __future__ import annotations
-
 # Import only what is fast to import (not pathlib or typing): until this module has run, Ctrl-C still prints a
 # traceback.
 import gc

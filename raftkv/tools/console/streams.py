@@ -1,7 +1,5 @@
 """How consoles and pipes differ on Windows. Programs import this module first, so it imports little."""
 
-from __future__ import annotations
-
 import errno
 import io
 import os

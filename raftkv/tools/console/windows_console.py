@@ -1,7 +1,5 @@
 """The calls of Windows' console, which has no termios."""
 
-from __future__ import annotations
-
 import ctypes
 import msvcrt
 import sys

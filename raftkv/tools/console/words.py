@@ -8,8 +8,6 @@ between them are one word, because `shlex.quote` writes words with apostrophes l
 A byte that is not UTF-8 becomes a surrogate in a `str` (PEP 383), and `to_bytes` restores it.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -3,8 +3,6 @@
 So the containers of all nodes may have the same command, without a shell script that inserts the id and the addresses.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import socket

@@ -4,8 +4,6 @@ It also warns if the stored keys would fill the limit that this machine allows.
 It takes no lock, writes nothing, and asks no other member, so it can run beside the node.
 """
 
-from __future__ import annotations
-
 import os
 import zlib
 from contextlib import closing, suppress

@@ -3,8 +3,6 @@
 `--help` is made from it. A flag is refused only if it can't be honoured, and ignoring it would put data at risk.
 """
 
-from __future__ import annotations
-
 import re
 import textwrap
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Asks the node that runs on this machine whether it is ready, or alive: the health checks of a container."""
 
-from __future__ import annotations
-
 import http.client
 import socket
 from contextlib import closing

@@ -5,8 +5,6 @@ another order on each machine. A member that was added later, or restored with a
 directory, or from the running cluster by its address (peers/bootstrap/).
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from raftkv.common.protocol.addresses import AddressError, canonical, check_address, is_numeric, is_wildcard

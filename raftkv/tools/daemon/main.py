@@ -5,8 +5,6 @@ stops, a leader transfers its leadership. An exception in any thread ends the pr
 connection caused it: without one of its threads, or after a failed write, the node's responses could be wrong.
 """
 
-from __future__ import annotations
-
 import argparse
 import errno
 import gc

@@ -5,8 +5,6 @@ traceback, because programs that collect logs expect nothing else. Only wrong ar
 text, before there is a log. Each output has a `LogQueue`, so one that blocks holds up neither the node nor the others.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os

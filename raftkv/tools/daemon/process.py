@@ -1,7 +1,5 @@
 """Adjusts and restarts the process of a node, as far as the system allows. Windows allows none of it."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import sys

@@ -3,8 +3,6 @@
 Without systemd, or another service manager that sets NOTIFY_SOCKET, nothing is sent.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import socket

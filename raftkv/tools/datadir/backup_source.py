@@ -1,7 +1,5 @@
 """Reads what an operator names as a backup: a file, or the data directory of a stopped node with its log."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import suppress

@@ -9,8 +9,6 @@ the log is reported, not removed. If the log is damaged, everything before the d
 running (live_directory.py).
 """
 
-from __future__ import annotations
-
 import argparse
 import io
 import sys

@@ -7,8 +7,6 @@ the cluster's id only once, so a later restore cannot obtain the same id.
 The connection needs no TLS: the id is no secret, and its checksum can't be made without the backup file (restore.py).
 """
 
-from __future__ import annotations
-
 import re
 import socket
 import time

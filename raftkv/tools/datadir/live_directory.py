@@ -4,8 +4,6 @@ The node appends to its log, and deletes old files after a snapshot. To a reader
 node has moved on a moment later, while damage stays where it is. So an error counts only if it repeats.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import closing

@@ -10,8 +10,6 @@ New files are written to `next.tmp`. Renaming that folder to `next` commits the 
 the next start completes the replacement.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

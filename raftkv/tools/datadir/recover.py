@@ -4,8 +4,6 @@ It takes the node's own arguments and environment. Each run makes the same plan 
 reports the plan, and with the token of that report (recovery_token.py) it carries it out (storage/replacement.py).
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import os

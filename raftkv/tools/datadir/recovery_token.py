@@ -7,8 +7,6 @@ that file before it does anything else. So a token can be used only once, even o
 another volume that is later mounted at the same path.
 """
 
-from __future__ import annotations
-
 import secrets
 from hashlib import blake2b
 from pathlib import Path

@@ -15,8 +15,6 @@ the checksum. The id can't be a hash alone: a second restore of the same file wo
 over from the first would be taken for one of the second.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,8 +1,6 @@
 """How `raftkv init` and `raftkv app add` log in as root: with the folder of `raftkv setup`, or with the files of
 another CA."""
 
-from __future__ import annotations
-
 import argparse
 import os
 from collections.abc import Iterator, Sequence

@@ -4,8 +4,6 @@ Exit status 0: the cluster matches the folder, or with --dry-run would after the
 something critical; the command can be repeated. 2: wrong arguments.
 """
 
-from __future__ import annotations
-
 import argparse
 import glob
 import os

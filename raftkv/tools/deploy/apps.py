@@ -5,8 +5,6 @@ recognizes its own work. The quotas are set before the rights are granted, so an
 limit.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

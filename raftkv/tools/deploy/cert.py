@@ -3,8 +3,6 @@
 Exit status 2: wrong arguments. 1: the command failed, and one line on stderr says why and what to do.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -4,8 +4,6 @@ Each file is replaced in one step, and a key is written before its certificate. 
 repeated. A command locks DIR/admin while it changes the folder. All functions raise Failed.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -3,8 +3,6 @@
 A node takes the common name of a certificate for its user, so such a certificate would get the new application's data.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from raftkv.client.access.layout import PROFILE_KEY

@@ -5,8 +5,6 @@ is a folder of `raftkv setup`, it records the cluster's id there before it enabl
 write to a cluster that is not recorded.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 import time

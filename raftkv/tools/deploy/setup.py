@@ -3,8 +3,6 @@
 Exit status 2: wrong arguments, and nothing has changed. 1: the command failed, and can be repeated.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -1,7 +1,5 @@
 """Checks the applications: their queues and locks. No finding fails DOCTOR, since a long task is legitimate."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Final

@@ -1,7 +1,5 @@
 """Asks a cluster about its queues and locks, for DOCTOR and the commands LOCKS and QUEUES."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Checks that no certificate is about to expire, and that the members use their current TLS files."""
 
-from __future__ import annotations
-
 import math
 import os
 import time

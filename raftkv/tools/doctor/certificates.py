@@ -1,7 +1,5 @@
 """Asks the members for their certificates, CAs, revocation lists and recent clients. Needs an administrator."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Checks whether the members have denied requests because a client lacks a permission."""
 
-from __future__ import annotations
-
 from raftkv.tools.doctor.client_load import describe_denials, merge_clients
 from raftkv.tools.doctor.report import Finding, first_few
 from raftkv.tools.doctor.view import ExaminedCluster

@@ -1,7 +1,5 @@
 """Checks whether a member is out of connections, open files, streams, watches or leases, or nearly so."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Adds up what the members report about their clients, by process and by program, for CLIENTS and DOCTOR."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, NamedTuple
 

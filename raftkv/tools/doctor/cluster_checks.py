@@ -1,7 +1,5 @@
 """Checks how the members work together: majority, leader, differences between them."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Runs all checks of the command DOCTOR, and sorts the findings: the most important one first."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final

@@ -3,8 +3,6 @@
 Programs use the names, so a released name never changes. scripts/generate_monitoring.py copies the rows to the manual.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import IntEnum
 from typing import Final, NamedTuple

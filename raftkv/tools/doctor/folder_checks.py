@@ -1,7 +1,5 @@
 """Compares the machines in the folder of `raftkv setup` with the cluster's members: for DOCTOR, `init` and `apply`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from contextlib import suppress

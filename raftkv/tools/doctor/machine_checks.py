@@ -1,7 +1,5 @@
 """Checks whether the members' memory and disks are large enough for the data and for the limits."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """Checks what the members report: alarms, disks, leader changes, bugs, and who can reach them."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from typing import Final

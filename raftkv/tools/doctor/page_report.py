@@ -1,7 +1,5 @@
 """Runs the checks of the command DOCTOR inside a node, for the node's web page."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import Future
 from dataclasses import asdict

@@ -4,8 +4,6 @@ A warning is an item of the checklist that is not met, or whose check has failed
 judgement.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Compares the profiles in the folder of `raftkv setup` with the members' TLS files, if DOCTOR runs with DIR/admin."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Writes the commands with which findings end, so that an operator can paste them into a shell."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Reports what fails although the leader's heartbeats arrive (stalls.py and reachability.py in raftkv/core/raft)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

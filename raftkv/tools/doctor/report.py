@@ -1,7 +1,5 @@
 """The findings and the report of the command DOCTOR."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace

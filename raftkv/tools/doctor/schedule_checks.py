@@ -1,7 +1,5 @@
 """Checks that the runs of the applications' schedules happen, and words them for DOCTOR and SCHEDULES."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from datetime import datetime

@@ -8,8 +8,6 @@ The durations are those of the last five minutes. The syncs of the last ten seco
 a disk that has just become slow completes too few to stand out among the earlier ones.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Checks whether the store or a quota is nearly full and what takes the space, and whether a quota may evict tasks."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import suppress

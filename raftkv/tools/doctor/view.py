@@ -1,7 +1,5 @@
 """Asks all members for their status, metrics, settings and clocks, which the checks of DOCTOR then examine."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable, Mapping, Sequence

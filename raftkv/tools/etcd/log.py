@@ -4,8 +4,6 @@ Never write etcd's `"error":"cluster ID mismatch"`. Bitnami's script reacts to t
 which may be the only copy.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import sys

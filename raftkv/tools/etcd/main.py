@@ -1,7 +1,5 @@
 """The program `raftkv-etcd`, which runs one node with etcd's command line. It can be linked as `etcd`."""
 
-from __future__ import annotations
-
 import argparse
 import logging
 import os

@@ -4,8 +4,6 @@
 OSError.
 """
 
-from __future__ import annotations
-
 import shlex
 from contextlib import closing
 from hashlib import blake2b

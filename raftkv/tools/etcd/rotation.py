@@ -1,7 +1,5 @@
 """Rotates a log file with etcd's options and names: `etcd.log` becomes `etcd-2026-01-31T08-15-30.250.log`."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import re

@@ -1,7 +1,5 @@
 """Translates etcd's flags for TLS and tokens into settings, and makes the certificates of `--auto-tls`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final

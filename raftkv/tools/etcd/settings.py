@@ -1,7 +1,5 @@
 """Translates etcd's flags into the settings of a node, and refuses those that it can't honour."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Reads etcd's flags from the command line and the environment, or from the file of `--config-file`."""
 
-from __future__ import annotations
-
 import difflib
 import re
 from collections.abc import Iterator, Mapping, Sequence

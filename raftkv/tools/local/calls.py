@@ -1,7 +1,5 @@
 """Calls an RPC of one node, and waits for the response."""
 
-from __future__ import annotations
-
 from queue import Empty, SimpleQueue
 from typing import TypeVar
 

@@ -1,7 +1,5 @@
 """Makes a certificate for the nodes of a test's cluster."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 

@@ -11,8 +11,6 @@ When its connection to this process ends, the launching process kills all progra
 ones, and deletes their directory.
 """
 
-from __future__ import annotations
-
 import gc
 import importlib
 import json

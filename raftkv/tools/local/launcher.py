@@ -1,7 +1,5 @@
 """Chooses how programs are started on this system, and keeps the launcher that all clusters of this process share."""
 
-from __future__ import annotations
-
 import atexit
 import os
 import sys

@@ -1,7 +1,5 @@
 """Reserves ports for nodes, so that no other process can take them, even while a node is stopped."""
 
-from __future__ import annotations
-
 import socket
 import sys
 from contextlib import suppress

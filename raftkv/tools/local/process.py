@@ -1,8 +1,6 @@
 """Starts, pauses and ends the process of one node. It imports only the standard library, so that stop_cluster.sh needs
 nothing installed."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -4,8 +4,6 @@ Each node is a process of its own that runs `raftkv-node`. The launcher (local/l
 is killed. Their logs go to this program's standard error.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 import os

@@ -7,8 +7,6 @@ Windows cannot send a signal to another process. So each program has a pipe from
 when the pipe is closed. SIGKILL, SIGSTOP and SIGCONT become system calls.
 """
 
-from __future__ import annotations
-
 import ctypes
 import json
 import os

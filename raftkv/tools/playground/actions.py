@@ -1,7 +1,5 @@
 """Checks actions, such as {"do": "kill", "node": 3}. They come as JSON from the web page, or from a link."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

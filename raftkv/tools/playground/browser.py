@@ -1,7 +1,5 @@
 """The session of the static page, which calls it under Pyodide (page/static.js). It exchanges only text."""
 
-from __future__ import annotations
-
 import json
 
 from raftkv.tools.playground.actions import ActionError

@@ -4,8 +4,6 @@ Nothing here reads a clock or uses a shared random generator. Times are whole mi
 used, whose sequence is the same in all versions of Python. So a seed and the actions with their times determine a run.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Collection, Iterable

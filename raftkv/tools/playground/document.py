@@ -1,7 +1,5 @@
 """The playground's page. The local command and the manual's site differ only in where the session runs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from importlib import resources
 from typing import Final

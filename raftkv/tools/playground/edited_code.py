@@ -4,8 +4,6 @@ The copies are not in `sys.modules`, and no imported module is changed. So a rea
 process. They are made from the source, which also works where the package is compiled.
 """
 
-from __future__ import annotations
-
 import builtins
 from collections.abc import Sequence
 from functools import cache

@@ -1,7 +1,5 @@
 """Describes entries and messages for the page, with the names of the paper's figures 2 and 13."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftkv.core.raft.messages import (

@@ -3,8 +3,6 @@
 A link comes from a stranger. It holds only numbers and the actions of actions.py, within limits of size and time.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import zlib

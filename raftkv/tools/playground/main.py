@@ -1,7 +1,5 @@
 """The program `raftkv playground`: runs a cluster in this process, and opens the page in which one can break it."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import signal

@@ -1,7 +1,5 @@
 """The messages between the playground's nodes. They travel slowly enough to be watched."""
 
-from __future__ import annotations
-
 from bisect import insort
 from collections import deque
 from collections.abc import Collection

@@ -1,7 +1,5 @@
 """Drives one real `Replica` from its start to its crash, with storage in memory and the playground's clock."""
 
-from __future__ import annotations
-
 import math
 import sys
 from collections.abc import Callable, Sequence

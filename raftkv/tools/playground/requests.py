@@ -1,7 +1,5 @@
 """A client's request to one node of the playground, and its outcome."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """Plays a script: a fresh cluster, perhaps a lesson, and the learner's actions at their times."""
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass, replace
 from typing import Final

@@ -3,8 +3,6 @@
 The checks do not know which rules are switched off. Each node checks Leader Append-Only itself (raft/invariants.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ Any website that the user's browser shows can send requests to 127.0.0.1. So the
 its own host names, which prevents DNS rebinding. It carries out actions only for its own page, which knows a secret.
 """
 
-from __future__ import annotations
-
 import json
 import secrets
 import sys

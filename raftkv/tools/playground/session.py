@@ -4,8 +4,6 @@ The learner's clock drives virtual time, which advances only while the page poll
 the run again from its beginning.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import time

@@ -1,7 +1,5 @@
 """The rules of Raft that a learner can switch off, each as an edit of the real source (see edited_code.py)."""
 
-from __future__ import annotations
-
 from importlib import resources
 from typing import Final, NamedTuple, TypedDict
 

@@ -4,8 +4,6 @@ A key or value may look like an option, as in `SET flags --json`. So `split_lite
 applies only to a command line that would otherwise be refused.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Sequence
 from itertools import islice

@@ -4,8 +4,6 @@
 error says what to use instead. `note` explains a result that a user of these programs may not expect.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence

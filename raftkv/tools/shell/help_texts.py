@@ -3,8 +3,6 @@
 scripts/generate_commands.py writes the manual's command reference from the same texts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from textwrap import fill
 from typing import Final

@@ -5,8 +5,6 @@ after a node has responded that it is not the leader. Each request goes to a nod
 lab node, so a real cluster gets no write without a session.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from concurrent.futures import as_completed
 from typing import Final

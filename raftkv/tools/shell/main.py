@@ -4,8 +4,6 @@ It reads commands from a terminal, a pipe, `-c` or the command line itself. shel
 responses.py writes the responses.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import os

@@ -5,8 +5,6 @@ longer than typing. Words that need quotes are not offered. Import this module o
 prompt_toolkit takes long to import.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from contextlib import suppress

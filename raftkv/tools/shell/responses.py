@@ -4,8 +4,6 @@ The package rich draws tables. It is imported only when there is a table to draw
 scripts that start the client many times.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import select

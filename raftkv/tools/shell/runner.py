@@ -1,7 +1,5 @@
 """Runs the commands of the program `raftkv` one after the other, and shows on a terminal why a command waits."""
 
-from __future__ import annotations
-
 import re
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Drives a headless Chromium over its DevTools protocol, through two pipes: without a port or a further package."""
 
-from __future__ import annotations
-
 import base64
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Made-up states of a cluster (`Moment`, raftkv/server/web/moment.py), as a server sends them to the page."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftkv.server.web.moment import Moment, ObservedEvent, ObservedLog, ObservedMember, Traffic

@@ -1,7 +1,5 @@
 """Random requests of etcd's API, some of them invalid. They use only a few keys, so that they affect each other."""
 
-from __future__ import annotations
-
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 KEYS = [b"a", b"a\x00", b"ab", b"b", b"ba", b"b\xff", b"c", b"\xff"]

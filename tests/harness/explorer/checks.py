@@ -8,8 +8,6 @@
 5. An intact majority serves (liveness.py).
 """
 
-from __future__ import annotations
-
 from itertools import permutations
 
 from raftkv.common.protocol.cluster_ids import origin_of

@@ -1,7 +1,5 @@
 """The command line of scripts/explore.py. Exit status 1: a check was violated."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Sequence
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Rules of earlier versions, which can be put back one by one, to show that the explorer finds their faults."""
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
 from typing import Any

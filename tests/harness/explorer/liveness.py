@@ -10,8 +10,6 @@ So such members start, keep running and elect a leader. These are the exceptions
   It stores the latter.
 """
 
-from __future__ import annotations
-
 from itertools import combinations
 from typing import TYPE_CHECKING
 

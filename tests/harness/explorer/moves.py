@@ -1,7 +1,5 @@
 """What an operator can do. Each move is a line of text, such as `wipe b`, so that a list of them can be replayed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace

@@ -4,8 +4,6 @@ Messages take no time and keep their order; tests/simulation varies that. What i
 depends on: members ping and poll at intervals, and pause after a failed call.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Tries all orders of moves, breadth first, or random ones. Either way a violation comes with a short list of moves."""
 
-from __future__ import annotations
-
 import io
 import logging
 import pickle

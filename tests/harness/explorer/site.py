@@ -3,8 +3,6 @@
 A start goes as in cli/ and node/startup.py: each decision is that of peers/bootstrap/. The files are in memory.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Collection

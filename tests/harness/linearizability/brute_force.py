@@ -5,8 +5,6 @@ Every order of every choice of operations is built up one by one and applied to 
 a response differs from the client's. Fast enough for about eight operations.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from tests.harness.linearizability.history import Kind, Operation, Outcome

@@ -14,8 +14,6 @@ linearizable, so bisection finds it.
 prints the verdict and draws the violation. Exit status 0: linearizable; 1: not, or undecided; 2: wrong usage.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 import sys

@@ -1,7 +1,5 @@
 """Converts requests of etcd's API and their responses into operations of a history."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Random histories: of a correct store, of a store with one wrong response, and with random responses."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

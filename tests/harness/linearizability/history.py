@@ -16,8 +16,6 @@ times count as concurrent.
 Files are JSON lines, one operation each. Bytes that are not UTF-8 are written with `surrogateescape`.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import threading

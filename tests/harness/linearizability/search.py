@@ -16,8 +16,6 @@ with many operations of unknown outcome, which may come at any later time or nev
 All values that no operation looks for are equal to the search.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, pairwise

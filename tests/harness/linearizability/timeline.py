@@ -8,8 +8,6 @@ Time runs to the right, but not to scale: every invocation, return and dot has a
 Only the end of a long history is drawn.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from html import escape

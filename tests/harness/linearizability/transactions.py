@@ -6,8 +6,6 @@ operations is wider here: one is tried if it changes some key to a value that th
 Otherwise no operation depends on what it has changed, and it may as well never have happened.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator, Sequence
 

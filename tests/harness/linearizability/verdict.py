@@ -1,7 +1,5 @@
 """The checker's results, and their text."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Mutants of the checks of what a caller may do."""
 
-from __future__ import annotations
-
 from tests.harness.mutants.mutant import Mutant, Patch
 
 _GUARD = "server/api/authenticator.py"

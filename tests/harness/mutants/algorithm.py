@@ -1,7 +1,5 @@
 """Mutants of the algorithm that differ from it by little: an index that is off by one, a condition left out."""
 
-from __future__ import annotations
-
 from tests.harness.mutants.mutant import one_change
 
 _CORE = "core/raft/core.py"

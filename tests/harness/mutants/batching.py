@@ -1,7 +1,5 @@
 """Mutants of workers that prefetch jobs, and of leaders that gather writes."""
 
-from __future__ import annotations
-
 from tests.harness.mutants.mutant import Mutant, one_change
 
 _BATCHES, _LOOP = "client/coordination/queues/batches.py", "client/coordination/queues/work_loop.py"

@@ -5,8 +5,6 @@ the rules for the states of a member and for founding a cluster. Other code has 
 change of its code.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from fnmatch import fnmatchcase
 from typing import Final

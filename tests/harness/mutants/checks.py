@@ -1,7 +1,5 @@
 """Mutants of the comparison of states, and of the checks of files."""
 
-from __future__ import annotations
-
 from tests.harness.mutants.mutant import Mutant, Patch
 
 _HASH = "core/state/state_hash.py", "tests/modules/core/state/test_state_hash.py"

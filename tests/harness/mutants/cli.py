@@ -11,8 +11,6 @@
 Exit status 0: all are killed. 1: one has survived, or could not be tried. 2: wrong usage.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 import os

@@ -1,7 +1,5 @@
 """Mutants of elections, and of clients' sessions: a write is applied once."""
 
-from __future__ import annotations
-
 from tests.harness.mutants.mutant import Mutant, Patch
 
 _CORE = "core/raft/core.py"

@@ -1,7 +1,5 @@
 """Mutants of the rules that tell a damaged directory from a crash, and that move it aside."""
 
-from __future__ import annotations
-
 from tests.harness.mutants.mutant import one_change
 
 _DIRECTORY = "core/storage/data_directory.py"

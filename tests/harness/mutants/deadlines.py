@@ -1,7 +1,5 @@
 """Mutants of deadlines, and of the table of operations: one for each of its guards."""
 
-from __future__ import annotations
-
 from tests.harness.mutants.mutant import one_change
 
 _TABLE, _STORE, _CLOCK = "common/protocol/operations.py", "core/state/store.py", "core/state/deadlines/clock.py"

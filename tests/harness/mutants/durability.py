@@ -1,7 +1,5 @@
 """Mutants of durability: what is on the disk, and when."""
 
-from __future__ import annotations
-
 from tests.harness.mutants.mutant import Mutant, Patch
 
 _CORE = "core/raft/core.py"

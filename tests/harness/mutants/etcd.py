@@ -1,7 +1,5 @@
 """Mutants of etcd's API in the state machine: the history, transactions and leases."""
 
-from __future__ import annotations
-
 from tests.harness.mutants.mutant import Mutant, Patch
 
 _HISTORY = "core/state/history.py"

@@ -1,7 +1,5 @@
 """Mutants of what the state machine does for counters, locks and transactions."""
 
-from __future__ import annotations
-
 from tests.harness.mutants.mutant import Mutant, Patch
 
 _REQUESTS = "core/state/etcd/requests.py"

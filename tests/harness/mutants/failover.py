@@ -1,7 +1,5 @@
 """Mutants of failover: a hung member says so, and a client leaves a member that has failed, but not a slow one."""
 
-from __future__ import annotations
-
 from tests.harness.mutants.mutant import Mutant, Patch
 
 _MODULES = {

@@ -1,7 +1,5 @@
 """Mutants of InstallSnapshot."""
 
-from __future__ import annotations
-
 from tests.harness.mutants.mutant import Mutant, Patch, one_change
 
 _CORE = "core/raft/core.py"

@@ -1,7 +1,5 @@
 """Mutants of membership changes (dissertation, chapter 4)."""
 
-from __future__ import annotations
-
 from tests.harness.mutants.mutant import Mutant, Patch
 
 _LOG = "core/raft/log.py"

@@ -5,8 +5,6 @@ exactly once, and its replacement. When the code has changed and the text is no 
 LookupError; tests/mutants/test_mutants.py names every such mutant.
 """
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Mutants of operations on a whole cluster: backup, restore, a new cluster from a surviving member."""
 
-from __future__ import annotations
-
 from tests.harness.mutants.mutant import Mutant, Patch
 
 _SNAPSHOTS = "core/replica/snapshots.py"

@@ -1,7 +1,5 @@
 """Mutants of delayed followers (core/raft/tracker/quorum_first.py) and early elections. They cost time, but no data."""
 
-from __future__ import annotations
-
 from tests.harness.mutants.mutant import Mutant, Patch
 
 _CORE = "core/raft/core.py"

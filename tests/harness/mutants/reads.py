@@ -1,7 +1,5 @@
 """Mutants of reads and leases: a read must not return an old value."""
 
-from __future__ import annotations
-
 from tests.harness.mutants.mutant import Mutant, Patch
 
 _CORE = "core/raft/core.py"

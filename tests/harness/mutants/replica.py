@@ -1,7 +1,5 @@
 """Mutants of the replica: its rounds, and when it saves snapshots."""
 
-from __future__ import annotations
-
 from tests.harness.mutants.mutant import Mutant, Patch, one_change
 
 _SNAPSHOTS = "core/replica/snapshots.py"

@@ -1,7 +1,5 @@
 """Mutants of replication: how logs come to agree, and when entries are committed."""
 
-from __future__ import annotations
-
 from tests.harness.mutants.mutant import Mutant, Patch
 
 _CORE = "core/raft/core.py"

@@ -1,7 +1,5 @@
 """Mutants of the client's session: its writes are applied once and in order, and their outcomes are true."""
 
-from __future__ import annotations
-
 from tests.harness.mutants.mutant import Mutant, Patch
 
 

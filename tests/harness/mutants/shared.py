@@ -1,7 +1,5 @@
 """Mutants of opening a data directory, and of recovery."""
 
-from __future__ import annotations
-
 from tests.harness.mutants.mutant import Mutant, Patch
 
 _LOG = "core/storage/segmented_log.py"

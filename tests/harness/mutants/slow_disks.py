@@ -1,7 +1,5 @@
 """Mutants of what a leader does on a slow disk: it defers its syncs, and may hand over."""
 
-from __future__ import annotations
-
 from tests.harness.mutants.mutant import one_change
 
 _DEFER = "core/raft/core.py", "Raft._defer_sync"

@@ -1,7 +1,5 @@
 """Mutants of snapshots: what is saved, from when on it is valid, and what is deleted then."""
 
-from __future__ import annotations
-
 from tests.harness.mutants.mutant import Mutant, Patch
 
 _SNAPSHOTS, _STORAGE, _FILE, _LOG, _INDEX = (

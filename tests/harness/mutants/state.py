@@ -1,7 +1,5 @@
 """Mutants of the state machine: sessions, batches, and the limit on the state."""
 
-from __future__ import annotations
-
 from tests.harness.mutants.mutant import Mutant, Patch, one_change
 
 _MACHINE = "core/state/machine.py"

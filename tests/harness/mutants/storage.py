@@ -1,7 +1,5 @@
 """Mutants of the log's files and of its index in memory."""
 
-from __future__ import annotations
-
 from tests.harness.mutants.mutant import Mutant, Patch, one_change
 
 _INDEX = "core/storage/log_index.py"

@@ -1,7 +1,5 @@
 """Mutants of leadership transfer (dissertation, 3.10)."""
 
-from __future__ import annotations
-
 from tests.harness.mutants.mutant import Mutant, Patch
 
 _CORE = "core/raft/core.py"

@@ -1,7 +1,5 @@
 """Mutants of users and roles: writes that no one has allowed, and tokens that do not end."""
 
-from __future__ import annotations
-
 from tests.harness.mutants.mutant import Mutant, Patch
 
 _MACHINE = "core/state/machine.py"

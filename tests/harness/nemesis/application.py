@@ -1,7 +1,5 @@
 """The application that the clients of a run belong to: where its keys are, and how it connects."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path

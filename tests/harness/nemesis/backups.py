@@ -4,8 +4,6 @@ A backup may fail. If it succeeds, it must be a valid database, with every key t
 and with the first key, which all members had before the faults began. A serializable read must have that key too.
 """
 
-from __future__ import annotations
-
 import hashlib
 import random
 import threading

@@ -3,8 +3,6 @@
 Unlike faults they never end: faults happen on top of them, and the cluster has to make progress under them.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import shutil

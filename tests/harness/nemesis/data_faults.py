@@ -5,8 +5,6 @@ members run, so the next kill or partition may meet the repair. But it begins on
 otherwise a majority could be without one, and the cluster would rightly wait for an operator.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

@@ -8,8 +8,6 @@
   lease's time from the last request that got a response, and has to be gone soon after the faults.
 """
 
-from __future__ import annotations
-
 import random
 import threading
 import time

@@ -1,7 +1,5 @@
 """The nodes, the network and the files that faults act on, and the interface of a fault."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Generator, Iterable, Sequence
 from dataclasses import dataclass, field

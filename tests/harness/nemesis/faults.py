@@ -8,8 +8,6 @@ A fault ends with its damage undone and its nodes started. It does not wait unti
 may come earlier.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import resource

@@ -12,8 +12,6 @@ The network works again, every node runs, and no client does. The checks, in thi
 7. No node has ended during the run for a reason that no fault explains.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable, Iterable, Sequence

@@ -8,8 +8,6 @@ The workers log in with the application's certificate, and with the password of 
 less than a minute, five workers share a client, and one restart covers both logins.
 """
 
-from __future__ import annotations
-
 import fcntl
 import subprocess
 import sys

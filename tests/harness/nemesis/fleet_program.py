@@ -6,8 +6,6 @@ A worker appends `began JOB .` to LOG, holds the job while its gate is locked, a
 The gates are files, and the workers take them in turn. The program ends when its standard input does.
 """
 
-from __future__ import annotations
-
 import fcntl
 import logging
 import os

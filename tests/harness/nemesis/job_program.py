@@ -9,8 +9,6 @@ it appends `did JOB` before the acknowledgement, and `acked JOB` after it. A dot
 a time to live. SIGTERM ends it.
 """
 
-from __future__ import annotations
-
 import logging
 import random
 import signal

@@ -1,7 +1,5 @@
 """Programs that share a work queue and counters (job_program.py), and what must hold for them."""
 
-from __future__ import annotations
-
 import signal
 import time
 from collections import Counter

@@ -6,8 +6,6 @@ It appends a line to LOG for each time at which it believes that it holds the lo
 with the times (time.monotonic, which all processes share) before and after it looked. SIGTERM ends it.
 """
 
-from __future__ import annotations
-
 import logging
 import random
 import signal

@@ -1,7 +1,5 @@
 """Programs that share locks, each a process of its own that can be killed and paused, and what must hold for them."""
 
-from __future__ import annotations
-
 import math
 import random
 import signal

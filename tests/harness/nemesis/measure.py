@@ -13,8 +13,6 @@ less than half a second and never more than one; no failed call and never 200 ms
 within 10 s and no failed call; no election.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import os

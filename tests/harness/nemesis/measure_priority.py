@@ -4,8 +4,6 @@ Nodes 1, 2 and 3 have the priorities 1, 0 and -1. Node 1 is killed and started a
 node 3 would stand for election first, because it has the highest id.
 """
 
-from __future__ import annotations
-
 import statistics
 import tempfile
 import time

@@ -7,8 +7,6 @@ are undone and the cluster is checked (`final_checks.py`). The run's directory k
 (`violation.html`) and the nodes' data.
 """
 
-from __future__ import annotations
-
 import argparse
 import heapq
 import itertools

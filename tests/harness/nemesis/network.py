@@ -8,8 +8,6 @@ a fault is in effect when its call returns.
 Clients always reach every node, also one that is cut off: that makes stale reads possible.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import subprocess

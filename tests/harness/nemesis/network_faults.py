@@ -1,7 +1,5 @@
 """Faults of the network between the nodes."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from tests.harness.nemesis.fault_context import Fault, FaultContext, Script

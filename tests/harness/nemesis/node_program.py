@@ -4,8 +4,6 @@ All of it happens in the node's own process, so it needs no rights, lasts across
 to the faults.
 """
 
-from __future__ import annotations
-
 import ctypes
 import json
 import os

@@ -4,8 +4,6 @@ Now and then the schedule stands still with its faults in place. If a majority i
 within a bounded time. If no fault is in place, every member must also apply that write and have its vote.
 """
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections.abc import Iterator, Sequence

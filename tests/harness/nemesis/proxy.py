@@ -9,8 +9,6 @@ All nodes have the same list of real addresses, since they compare it. `node_pro
 the node's process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

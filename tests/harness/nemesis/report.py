@@ -1,7 +1,5 @@
 """The report of a run: figures in text, and a plot (SVG) of throughput and latency with the faults marked."""
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections import Counter

@@ -6,8 +6,6 @@ removes all processes, interfaces and mounts. This needs root, or a system that 
 /dev/net/tun.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import shutil

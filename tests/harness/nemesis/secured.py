@@ -1,7 +1,5 @@
 """The cluster of `raftkv setup` on the nemesis's network, and its maintenance as faults. No setting is overridden."""
 
-from __future__ import annotations
-
 import random
 import socket
 import ssl

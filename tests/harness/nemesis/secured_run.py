@@ -1,8 +1,6 @@
 """A run of the nemesis with `--secured`: the usual clients as one application on the cluster of `raftkv setup`
 (secured.py), beside callers without rights. After the faults, all nodes restart under many workers (fleet.py)."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 

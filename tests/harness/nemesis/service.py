@@ -5,8 +5,6 @@ allows. Faults kill and pause two of its workers; the third one, and the web wor
 so that their memory can be compared.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

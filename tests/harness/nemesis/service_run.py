@@ -4,8 +4,6 @@ clients, and outages of the whole cluster that are longer than all their timeout
 No process may die or grow, no scheduled run be repeated, no job be lost, and the rate limit must hold.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import suppress

@@ -3,8 +3,6 @@
 They come after the faults, which would spoil the measurements. The clients go on, so their history covers them too.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Iterator, Sequence

@@ -13,8 +13,6 @@ The kernel could delay and lose packets with nftables and netem, but many kernel
 10.254.0.0/24, a private network, so that the nodes trust the clients.
 """
 
-from __future__ import annotations
-
 import fcntl
 import heapq
 import itertools

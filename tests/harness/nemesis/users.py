@@ -3,8 +3,6 @@
 A key is written before authentication is enabled, so a member that replays its log has it for a while without users.
 """
 
-from __future__ import annotations
-
 import random
 import threading
 import time

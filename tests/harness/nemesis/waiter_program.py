@@ -5,8 +5,6 @@
 Each thread appends the name of its call to LOG when the call has returned. SIGTERM ends the program.
 """
 
-from __future__ import annotations
-
 import logging
 import signal
 import sys

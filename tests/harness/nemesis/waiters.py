@@ -1,7 +1,5 @@
 """A program whose calls wait without a timeout (waiter_program.py), and what must hold for it."""
 
-from __future__ import annotations
-
 import signal
 import time
 from collections.abc import Iterator, Sequence

@@ -14,8 +14,6 @@ change every few seconds, so that no key gets a history that takes too long to c
 of its own once: in this ledger no acknowledged write may be missing at the end.
 """
 
-from __future__ import annotations
-
 import random
 import threading
 import time

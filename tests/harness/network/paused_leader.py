@@ -3,8 +3,6 @@
 test_paused_leader.py runs this program in a sandbox. Its arguments are a directory, and settings as KEY=value.
 """
 
-from __future__ import annotations
-
 import sys
 from contextlib import closing
 from pathlib import Path

@@ -4,8 +4,6 @@ This namespace has the clients: a stranger, and a colleague in a private network
 a sandbox, which vanishes with it.
 """
 
-from __future__ import annotations
-
 import shutil
 import signal
 import subprocess

@@ -4,8 +4,6 @@ Each node runs in a network namespace. The others reach it only by a name, whose
 (NAT). test_translation.py runs this program in a sandbox, which vanishes with it, so nothing remains on the machine.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -4,8 +4,6 @@ Each node runs in a network namespace, and has a hosts file of its own. test_unr
 sandbox, once for each scenario. The client runs on the router.
 """
 
-from __future__ import annotations
-
 import os
 import resource
 import subprocess

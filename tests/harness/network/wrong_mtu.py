@@ -4,8 +4,6 @@ Each node runs in a network namespace. test_wrong_mtu.py runs this program in a 
 client runs on the router, whose own packets always pass.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -6,8 +6,6 @@ hold. What remains: a member never silently gives up an entry that it knows to b
 data; and in the end, the members that still run have the same data. So a loss is reported if any member knows of it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import accumulate
 from typing import Any

@@ -5,8 +5,6 @@ Then the leader gets a reason to go. Each write has to succeed soon, and in the 
 although the load goes on. The cluster has no other fault, so nothing else can explain a stall.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

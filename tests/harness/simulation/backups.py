@@ -4,8 +4,6 @@ Now and then a member is asked for a snapshot that is at least as new as its app
 (raftkv/server/api/native/backup.py). The snapshot must hold the state that all members had after its last entry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 

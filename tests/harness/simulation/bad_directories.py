@@ -7,8 +7,6 @@ The minority includes members that are still being repaired, and founding member
 with a wiped one they could not tell that their cluster is not new.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Sequence
 from functools import partial

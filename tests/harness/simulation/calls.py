@@ -1,7 +1,5 @@
 """Calls of clients and their responses, and a short text for each packet in the trace."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

@@ -7,8 +7,6 @@ The checks keep what each `Storage` claims to have made durable. The claim itsel
 what the disk really holds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final

@@ -9,8 +9,6 @@ Exit status 0: all is well. 1: an invariant was violated, or (from 1,000 seeds o
 2: wrong usage.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 import multiprocessing

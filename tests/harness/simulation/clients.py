@@ -8,8 +8,6 @@ Some clients have no session and send each write once, as text; some talk to one
 All operations are recorded, and the history is checked for linearizability at the end of the run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 

@@ -3,8 +3,6 @@
 The copy gets no requests, since the others send them to the member's own address. But it can ask for votes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final

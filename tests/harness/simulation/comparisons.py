@@ -1,7 +1,5 @@
 """Drives the real comparison of the members' states (raftkv/core/replica/comparison.py) with events of the world."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Final

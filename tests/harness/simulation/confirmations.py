@@ -3,8 +3,6 @@
 Questions and responses are packets, so they are lost, delayed, repeated and replayed like all others.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from functools import partial

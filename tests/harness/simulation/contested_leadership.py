@@ -6,8 +6,6 @@ votes. So each scenario has several steps, and no other fault begins meanwhile. 
 each step takes is random.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from raftkv.core.raft.messages import AppendEntries

@@ -4,8 +4,6 @@ The end of a key enters the history as a transaction that deletes its value, at 
 that ends early, or returns, is not linearizable. A second check finds the keys that end late.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 from functools import partial

@@ -5,8 +5,6 @@ power loss. `SimulatedDisk` adds boundaries, at which the member may crash (in a
 that a sync takes, and disk errors.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import random

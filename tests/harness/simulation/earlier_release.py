@@ -1,8 +1,6 @@
 """Gives the founding members the directories that the earlier release left: their logs name no incarnations, so no vote
 is bound, and their segments are not padded. A majority has all entries; the others have fewer, or have never run."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

@@ -3,8 +3,6 @@
 Once faults are over, actions that were scheduled for later do nothing, and crashed processes start again at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 

@@ -5,8 +5,6 @@ after a while: connections are restored, paused processes resumed, crashed ones 
 replaced by an intact copy. `end` undoes all at once, and no fault happens after it.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

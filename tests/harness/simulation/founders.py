@@ -10,8 +10,6 @@ since crashes within a write are the subject of member.py. After every round it 
 * no member takes itself for removed that is not.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager

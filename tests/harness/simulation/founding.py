@@ -4,8 +4,6 @@ Besides the checks of each round: a new cluster comes to life after crashes and 
 other, and name the older one; members that are all empty form a cluster; and a removed member learns of its removal.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

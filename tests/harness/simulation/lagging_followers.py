@@ -6,8 +6,6 @@ and gets a snapshot. During the transfer a member crashes at any step, is paused
 network fails or replays packets.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from tests.harness.simulation.disk import Boundary

@@ -1,7 +1,5 @@
 """Checks elections, commits and leases after each round of a member."""
 
-from __future__ import annotations
-
 from raftkv.core.raft.configuration import decode_configuration
 from raftkv.core.raft.log import Log
 from raftkv.core.raft.member import Leader

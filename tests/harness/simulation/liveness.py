@@ -10,8 +10,6 @@ runs the members have priorities (priorities.py), and odd seeds add a cluster in
 (backlogs.py). This mode has no clients of etcd's API, locks or queues.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from dataclasses import replace
 from enum import Enum

@@ -12,8 +12,6 @@ next round. Reads without the lock run in threads of their own: some are tried a
 and some are stopped between their two checks of the lease while the world goes on.
 """
 
-from __future__ import annotations
-
 import re
 import traceback
 import zlib

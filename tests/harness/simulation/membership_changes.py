@@ -9,8 +9,6 @@ A disk is wiped only where that is safe: when the machine is off and its removal
 as another member under the same id. At least two members stay.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from raftkv.core.raft.configuration import Add, Change, Remove

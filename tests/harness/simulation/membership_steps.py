@@ -4,8 +4,6 @@ Each step asks one leader, continues when it has applied the change, and asks ag
 moment. Any other response ends the scenario.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from raftkv.core.raft.configuration import Add, Change, Remove

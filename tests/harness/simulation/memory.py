@@ -1,8 +1,6 @@
 """Converts the whole memory of a member to plain JSON. It needs no list of classes or fields, so it can't leave any
 out."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections import deque
 from collections.abc import Callable

@@ -8,8 +8,6 @@ The sender may learn that a packet was lost, as from a failed call, or not, as w
 calls are lost or late, but never duplicated or replayed, since the transport prevents that.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field

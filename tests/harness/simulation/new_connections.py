@@ -3,8 +3,6 @@
 Only runs with firewalls have them, so that the traces of all other seeds do not depend on them.
 """
 
-from __future__ import annotations
-
 from raftkv.core.raft.core import Raft
 from tests.harness.simulation.fault_context import FaultContext
 from tests.harness.simulation.member import Member, State

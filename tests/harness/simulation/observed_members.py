@@ -1,7 +1,5 @@
 """The checks' record of each member's durable state, and of the committed entries and configurations."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field, replace
 

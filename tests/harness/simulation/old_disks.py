@@ -8,8 +8,6 @@ acknowledged entries, or its acknowledgements can commit entries that the new di
 At the end each member has the disk with which it belongs to the cluster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from tests.harness.simulation.checks import Checks

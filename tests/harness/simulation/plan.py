@@ -5,8 +5,6 @@ clients, and which kinds of faults may happen. Each kind is enabled in some runs
 faults a run gets further into what these can cause than with all at once.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field, replace
 from enum import Enum

@@ -1,7 +1,5 @@
 """Gives the members priorities, and checks that the leadership settles on the highest one that can lead."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Collection
 from dataclasses import replace

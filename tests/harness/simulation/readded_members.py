@@ -7,8 +7,6 @@ or twice. The last time, each is cut off from the leader as soon as its log name
 leader is switched off for a while.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

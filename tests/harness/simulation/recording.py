@@ -4,8 +4,6 @@ After each event of the world, a step notes what has changed: the whole memory o
 messages that were sent. The recording only looks on, so a run is the same with and without it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from functools import partial

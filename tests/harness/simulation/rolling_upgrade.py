@@ -4,8 +4,6 @@ All members run the same code, but report the previous version until their resta
 the version in each peer's last reply, and a leader records its own in the log once all have reported it.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable
 from functools import partial

@@ -4,8 +4,6 @@ Timeouts adapt to such a condition, so a cluster that only makes progress may be
 writes must be fast. While all are, the leader must stay. Afterwards, a quiet cluster must fail over as fast as before.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ recover: a leader serves, all operations get a response, and all members are equ
 Finally the clients' history must be linearizable.
 """
 
-from __future__ import annotations
-
 import math
 import signal
 import time

@@ -5,8 +5,6 @@ leader changes the limits, the intake delays writes while the state is frozen, m
 applied entry, and followers install a snapshot by a restart.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from dataclasses import replace

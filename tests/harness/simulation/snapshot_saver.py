@@ -5,8 +5,6 @@ each. So rounds happen between the pieces, and the process can crash at each dis
 the save, but is no reason for the member to stop.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from typing import TYPE_CHECKING
 

@@ -10,8 +10,6 @@ or failing disk ends the transfer, but not the process. Each transfer ends with 
 algorithm: the follower's response, or that it is unreachable.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass

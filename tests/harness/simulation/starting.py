@@ -4,8 +4,6 @@ A member whose directory is empty or damaged first asks the others for its place
 (raftkv/server/peers/bootstrap/), with a stand-in for the client that gets their responses at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import replace

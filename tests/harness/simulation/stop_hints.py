@@ -1,7 +1,5 @@
 """Hints that a leader's process has ended (`Raft.seems_stopped`): true after crashes, and false at random times."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

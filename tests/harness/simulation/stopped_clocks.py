@@ -5,8 +5,6 @@ meanwhile. Clients often read from it before it hears of that. Its lease seems v
 reads from being stale. The services' own timers (etcd/service.py) follow the true time, so they do notice the pause.
 """
 
-from __future__ import annotations
-
 from tests.harness.simulation.calls import Reply
 from tests.harness.simulation.fault_context import FaultContext
 from tests.harness.simulation.member import Member

@@ -4,8 +4,6 @@ A successful run proves something only if faults really occurred. So everything 
 never occurs in so many runs is a failure.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field

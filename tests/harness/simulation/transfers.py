@@ -5,8 +5,6 @@ just after it has given up its lease, transfers follow one another, or a leader 
 leader's lease. Leases are often longer than the whole scenario.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from raftkv.core.raft.member import Leader

@@ -3,8 +3,6 @@
 Their behaviour is unchanged, and the reports come in the order in which things happen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final

@@ -10,8 +10,6 @@ An event may itself call `run`. This stops a thread of a member in the middle of
 on.
 """
 
-from __future__ import annotations
-
 import heapq
 import random
 from collections import Counter

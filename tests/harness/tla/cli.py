@@ -1,8 +1,6 @@
 """Trace validation: records random runs of the real Replica and Raft, and lets TLC replay them as behaviours of
 Ongaro's raft.tla. Then it plants known bugs, which TLC has to reject. It needs Java, and uses no network."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections import Counter

@@ -1,7 +1,5 @@
 """Bugs that TLC has to reject without the help of our own assertions. They show that the mapping can fail."""
 
-from __future__ import annotations
-
 import importlib
 from collections.abc import Iterator
 from contextlib import contextmanager

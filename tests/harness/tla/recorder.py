@@ -22,8 +22,6 @@ which hides no violation for these reasons:
 * A request that never arrives is left out, since it affects no member.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 from dataclasses import dataclass, replace

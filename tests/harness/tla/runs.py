@@ -1,7 +1,5 @@
 """Random runs of real members, recorded for TLC. A seed determines a run completely."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Starts TLC on recorded runs, and reads how far it could replay each."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

@@ -1,7 +1,5 @@
 """Calls about the cluster: its status, its members, and which of them leads."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import threading

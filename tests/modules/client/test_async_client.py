@@ -3,8 +3,6 @@
 The other tests of the client also run with asyncio (tests/support/ways.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import pickle

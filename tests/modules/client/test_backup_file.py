@@ -1,7 +1,5 @@
 """`Client.backup` when a member sends wrong or incomplete data: the error, and the files that remain."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

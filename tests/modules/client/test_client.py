@@ -1,7 +1,5 @@
 """What each call of the library returns, and what it refuses."""
 
-from __future__ import annotations
-
 import inspect
 import pickle
 from concurrent.futures import Future

@@ -1,8 +1,6 @@
 """A write that exceeds the limit on the size of the state fails at once, with an error that says that it was not
 applied."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

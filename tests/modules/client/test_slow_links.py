@@ -1,7 +1,5 @@
 """A client, and a node that joins, far from the cluster or behind a thin link."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack

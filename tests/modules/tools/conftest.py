@@ -1,7 +1,5 @@
 """Fixtures of the tests of the programs."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The event loop of simulated time."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.harness.simulation.programs.loop import SimulatedLoop

@@ -1,7 +1,5 @@
 """The rules notice a program that goes on without the lock. tests/mutants shows that whole runs do, too."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

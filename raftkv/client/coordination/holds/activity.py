@@ -1,7 +1,5 @@
 """What a holder reports to the leader with the renewals of its lease, for DOCTOR and the metrics."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ They are compatible with the elections of etcd's Go package `concurrency` and of
 a queue, as for a lock: each creates a key that holds its value, and the candidate with the oldest key leads.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress
 from functools import partial

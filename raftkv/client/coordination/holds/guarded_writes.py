@@ -5,8 +5,6 @@ job guards use the reserve (state/quotas/admission.py). If that is used up too, 
 would repeat its handler, and finally set a healthy job aside.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 from functools import partial

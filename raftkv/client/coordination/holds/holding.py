@@ -5,8 +5,6 @@ stays in the queue until it is released, even if its lease is lost. So a late `r
 next thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import threading

@@ -8,8 +8,6 @@ writes it, and says whether the client holds the lock. If not, the client waits 
 locks, write locks and the permits of semaphores are *shared* locks: they have the same classes, but other keys.
 """
 
-from __future__ import annotations
-
 from collections.abc import Coroutine
 from typing import Any
 

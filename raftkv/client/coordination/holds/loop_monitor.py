@@ -1,7 +1,5 @@
 """Measures from the background thread for how long an event loop has not run a callback."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final, Generic, TypeVar
 

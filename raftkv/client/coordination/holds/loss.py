@@ -4,8 +4,6 @@ They are instances of the standard events, but built on a `Signal`: any thread m
 may wait for them, and they take no lock (interrupts.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable

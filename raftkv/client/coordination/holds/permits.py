@@ -3,8 +3,6 @@
 No step visits the other permits, since a program may hold thousands. There is no lock (runtime/interrupts.py, rule 1).
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from itertools import chain, count, islice
 from typing import Any, NamedTuple

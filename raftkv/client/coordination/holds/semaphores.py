@@ -8,8 +8,6 @@ Each call of `asyncio.to_thread` or of FastAPI's thread pool counts as a separat
 of all blocks that overlap it, unless it is passed a `@contextmanager` function that contains the `with` block.
 """
 
-from __future__ import annotations
-
 import inspect
 from contextvars import ContextVar
 from functools import partial

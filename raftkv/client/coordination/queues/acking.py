@@ -4,8 +4,6 @@ The job's hold guards both branches. It is added to the conditions, and `otherwi
 hold. So the transaction's status, which is all that a session remembers, still tells whether `then` was carried out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Coroutine, Iterable, Sequence
 from typing import Any
 

@@ -8,8 +8,6 @@ Two rules keep prefetching from harming other workers and other jobs:
   it back. So a job that kills its workers costs each of its neighbours one attempt, but never a second one.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any, Final, Generic, TypeVar
 

@@ -5,8 +5,6 @@ job that a worker has taken meanwhile. To clear a queue, one transaction covers 
 changed, each job of the group is read again and cancelled separately.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final

@@ -4,8 +4,6 @@ A call of `release` or `fail` without `await` has no effect, although the job wa
 `acking` has none if it is not awaited, or if it takes the other branch. The job would then be gone without its writes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Coroutine
 from typing import Any, Final, TypeVar
 

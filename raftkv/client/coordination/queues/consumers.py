@@ -1,7 +1,5 @@
 """The methods `take` and `work`, for one queue (queue.py) and for several at once (`client.queue_group`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any, Generic, TypeVar, overload
 

@@ -8,8 +8,6 @@ presumed to have ended in a crash.
 A marker is only advisory, so no error about one fails a job.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any, Final
 

@@ -5,8 +5,6 @@ fails another call. A record may outlive its job, and the id may be used again, 
 failed job's key was created. docs/maintaining/formats.md describes the format.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import time

@@ -10,8 +10,6 @@ Nothing here has a lock (interrupts.py). A loop marks itself as busy before it l
 announces it before it looks for busy loops. So at least one of the two sees the other.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftkv.client.inheritance import forks

@@ -1,7 +1,5 @@
 """Reads the state of single jobs from the leader."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta, timezone
 from typing import Final, Literal

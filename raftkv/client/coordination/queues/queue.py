@@ -3,8 +3,6 @@
 consumers.py has the methods for workers, and protocol/queue_keys.py describes the keys.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 from contextlib import suppress

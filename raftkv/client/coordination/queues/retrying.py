@@ -1,7 +1,5 @@
 """Moves many failed jobs back into their queue, with one transaction for a group of them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 

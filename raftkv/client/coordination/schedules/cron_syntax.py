@@ -4,8 +4,6 @@
 error would therefore name a field that is correct or absent.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Computes the times at which a cron expression is due, in whole seconds since the epoch."""
 
-from __future__ import annotations
-
 import hashlib
 from contextlib import suppress
 from datetime import datetime, tzinfo

@@ -8,8 +8,6 @@ again without its last run, within a minute or when the process stops, so that t
 A schedule that runs more often than every five seconds records a run only that often, but a change of outcome at once.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import time

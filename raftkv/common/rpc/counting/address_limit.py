@@ -5,8 +5,6 @@ with users it accepts connections above the limit, up to a ceiling, and serves s
 such as a stream, keeps a connection from being closed as idle. Above the limit, such a call needs the user's reserve.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 from collections.abc import Callable

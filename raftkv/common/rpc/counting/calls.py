@@ -1,7 +1,5 @@
 """Limits the number of concurrent calls of some methods."""
 
-from __future__ import annotations
-
 import math
 import threading
 import time

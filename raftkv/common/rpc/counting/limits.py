@@ -1,7 +1,5 @@
 """Limits for the calls of all connections together: the total size of requests, and deadlines."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

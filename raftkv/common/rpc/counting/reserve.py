@@ -1,7 +1,5 @@
 """Lets a user who uses little of a limit exceed it, so that another user who has exhausted it blocks nobody else."""
 
-from __future__ import annotations
-
 from typing import Final
 
 _AT_LEAST: Final = 4

@@ -1,7 +1,5 @@
 """Counts the calls of a method for metrics."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

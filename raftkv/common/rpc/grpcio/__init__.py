@@ -4,8 +4,6 @@ library.
 Only bytes pass through it. The methods, their loops and their limits are those of the built-in transport.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

@@ -5,8 +5,6 @@ method's loop (rpc/loop.py), as with the built-in transport: requests that arriv
 and a heartbeat does not wait for one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

@@ -3,8 +3,6 @@
 A connection is recognized by the client's address and port. In place of the connection, its calls are ended or refused.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftkv.common.rpc.errors import Refusal

@@ -4,8 +4,6 @@ grpcio has the port to itself, and speaks only gRPC there. The inherited built-i
 listens only if it is given a second port, for HTTP.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,8 +1,6 @@
 """The client side of a long bidirectional gRPC call on grpcio, with the interface of
 `raftkv.common.rpc.stream.Stream`."""
 
-from __future__ import annotations
-
 import errno
 import re
 import socket

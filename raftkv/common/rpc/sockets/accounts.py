@@ -4,8 +4,6 @@ The limits for one address do not apply to members of the cluster. The memory th
 member's until its first bytes or its first call show that it comes from a client.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 

@@ -10,8 +10,6 @@ The addresses are tried in turn (RFC 8305): the next attempt begins as soon as o
 moment. The first connection that is established wins.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -1,7 +1,5 @@
 """Opens the sockets on which a server listens."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -1,7 +1,5 @@
 """Says whom a server serves at one of its addresses."""
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import Final, NamedTuple
 

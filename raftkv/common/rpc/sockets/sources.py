@@ -1,7 +1,5 @@
 """Says where a call comes from."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

@@ -1,8 +1,6 @@
 """Spare file descriptors, with which a server that has run out of them can still accept a client, and tell it why it is
 refused."""
 
-from __future__ import annotations
-
 import os
 import threading
 from typing import Final

@@ -1,7 +1,5 @@
 """The client's side of TLS: the certificates that it accepts, and the one that it presents."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from pathlib import Path

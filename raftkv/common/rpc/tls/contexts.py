@@ -1,7 +1,5 @@
 """Creates SSL contexts, checks them, and explains their errors."""
 
-from __future__ import annotations
-
 import re
 import ssl
 from collections.abc import Iterable, Iterator

@@ -4,8 +4,6 @@ The package `cryptography` would add 30 ms to the start of each client, and refu
 accepts. Nothing is verified here.
 """
 
-from __future__ import annotations
-
 import re
 from binascii import a2b_base64
 from calendar import timegm

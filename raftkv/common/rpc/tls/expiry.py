@@ -1,7 +1,5 @@
 """Decides when a certificate is about to expire, for the library, DOCTOR and the alerts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Reads certificates and keys from files, and reads them again when the files change."""
 
-from __future__ import annotations
-
 import errno
 import logging
 import re

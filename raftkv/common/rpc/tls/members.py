@@ -7,8 +7,6 @@ A caller counts as a member if it claims to be one (MEMBER, MEMBER_PROTOCOL or C
 accepts its certificate. Without the claim it is a client, whatever its certificate.
 """
 
-from __future__ import annotations
-
 import logging
 import socket
 import ssl

@@ -3,8 +3,6 @@
 A server has to do this itself for its clients' certificates: `ssl` has no function for it.
 """
 
-from __future__ import annotations
-
 import re
 import ssl
 from collections.abc import Mapping

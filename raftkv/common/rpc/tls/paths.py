@@ -4,8 +4,6 @@ This decides nothing about trust. The path goes on to the root if the CA file ha
 intermediate CA, but a client with the same file may not be.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 

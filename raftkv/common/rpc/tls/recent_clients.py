@@ -4,8 +4,6 @@ A client is a common name at an IP address. A later certificate replaces its ear
 which outlive a renewal. If an earlier one is presented again, another process still has it, and it counts again.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

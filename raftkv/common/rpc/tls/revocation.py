@@ -4,8 +4,6 @@ As in etcd, a list is only a set of serial numbers. OpenSSL's own check would re
 expired, and those of each CA that has no list.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -4,8 +4,6 @@
 here, under a lock, and this module sends and receives the encrypted bytes.
 """
 
-from __future__ import annotations
-
 import socket
 import ssl
 import threading

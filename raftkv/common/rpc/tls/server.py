@@ -5,8 +5,6 @@ So at a port for both, a member shows what it is before the handshake (MEMBER), 
 (MEMBER_PROTOCOL).
 """
 
-from __future__ import annotations
-
 import logging
 import socket
 import ssl

@@ -6,8 +6,6 @@ the connection then switches to another context, as it does for SNI. So a dispos
 and is replaced when it has a few sessions. It is freed, with its sessions, when the last of its connections ends.
 """
 
-from __future__ import annotations
-
 import ssl
 from typing import Any, Final
 

@@ -7,8 +7,6 @@ OpenSSL checks nothing when a client resumes a session of TLS 1.2, and `ssl` can
 dates of such a connection are checked here.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 import weakref

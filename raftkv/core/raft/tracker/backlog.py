@@ -5,8 +5,6 @@ So a member with the whole log may still be a bad leader. The estimate goes by b
 orders of magnitude. What a single Ready applies is no backlog, so a member that keeps up measures nothing.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

@@ -6,8 +6,6 @@ either member. It needs neither the replica's lock nor the disk, and it is no ev
 lease, and does not count for CheckQuorum.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

@@ -1,7 +1,5 @@
 """Measures for how long a follower responds to heartbeats without receiving the entries that it lacks (stalls.py)."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

@@ -6,8 +6,6 @@
 These are syncs of milliseconds. own_delays.py is about delays that come close to the election timeout.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from typing import Final

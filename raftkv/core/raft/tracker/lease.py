@@ -11,8 +11,6 @@ have ended, the new leader commits no entries and serves no reads. Any two quoru
 hears of every lease.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Collection

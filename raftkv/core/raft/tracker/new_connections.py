@@ -5,8 +5,6 @@ timeout for a response, and the end of a fault is noticed soon. Attempts are cou
 of this process does not count as the leader's silence.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field
 from typing import Final

@@ -5,8 +5,6 @@ delays, and the leader compares them with its own (`transfer_if_slow` in transfe
 shortest of its last delays, and reports the longest: members that are equally slow never seem faster than their leader.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from typing import Final, NamedTuple

@@ -9,8 +9,6 @@
 In REPLICATE, a rejection or a failed call leads back to PROBE; in SNAPSHOT, only a failed call does.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from dataclasses import dataclass, field

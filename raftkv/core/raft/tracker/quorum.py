@@ -6,8 +6,6 @@ Any two quorums share a voter. So what one quorum has acknowledged or promised i
 quorum (Raft paper, 5.2 and 5.4.3).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 

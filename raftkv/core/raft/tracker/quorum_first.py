@@ -16,8 +16,6 @@ delays no follower
 * while one of the fastest followers needs longer than `thrifty_timeout` to respond.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Mapping
 from typing import Final

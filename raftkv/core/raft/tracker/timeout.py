@@ -5,8 +5,6 @@ that is too short fails in the same way at each attempt. So a failed attempt dou
 it before it expires. Once the delays have ended, it returns to the configured value.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

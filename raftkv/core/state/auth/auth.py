@@ -4,8 +4,6 @@ The state machine replaces the whole `Auth` at each change and never modifies on
 lock. Two reads of `StateMachine.auth` may return different objects, so read it only once for each decision.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final

@@ -1,7 +1,5 @@
 """Encodes users and roles for a snapshot, as JSON. docs/maintaining/formats.md has the format."""
 
-from __future__ import annotations
-
 import json
 
 from raftkv.common.protocol.json_fields import number, text

@@ -5,8 +5,6 @@ request would cost several times as much as the request. So they are checked onc
 This is not part of the replicated state, and only ever confirms a right: a refusal comes from checking all keys.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final

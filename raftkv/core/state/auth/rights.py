@@ -1,7 +1,5 @@
 """What one user may do, in a form that is fast to check: the grants of all roles, merged into disjoint ranges."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from enum import IntEnum

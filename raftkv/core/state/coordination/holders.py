@@ -3,8 +3,6 @@
 They check or grant a client's lease, and verify that the client still holds its lock or job.
 """
 
-from __future__ import annotations
-
 from raftkv.common.protocol import errors
 from raftkv.common.protocol.operations import MAX_PROCESS_BYTES
 from raftkv.common.protocol.revisions import to_etcd

@@ -4,8 +4,6 @@ The index is derived from the keys, and every write updates it, even a write by 
 The results that operations get from the index depend only on the keys, and not on when the index was built.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from heapq import heappop, heappush
 from typing import Final, NamedTuple

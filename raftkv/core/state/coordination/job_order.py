@@ -1,7 +1,5 @@
 """Knows which jobs of a queue wait behind an earlier job with the same ordering key (protocol/queue_keys.py)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from heapq import heapify, heappop, heappush
 from typing import Final

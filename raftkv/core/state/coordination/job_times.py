@@ -5,8 +5,6 @@ not contain it, so after a snapshot is loaded, a waiting job counts as due since
 milliseconds.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from dataclasses import dataclass, field
 from typing import Final

@@ -8,8 +8,6 @@ A plain lock, a read-write lock and a semaphore of the same name would not exclu
 tickets, the others get none.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from raftkv.common.protocol import errors

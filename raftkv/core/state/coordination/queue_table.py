@@ -5,8 +5,6 @@ million devices. Packed into one bytes object, it takes about 100 bytes, and the
 Packing loses nothing, so no result depends on which queues a member has packed.
 """
 
-from __future__ import annotations
-
 import marshal
 import struct
 from collections import OrderedDict

@@ -4,8 +4,6 @@ Only a new job needs space. What workers add is at most one short key for each j
 from emptying a full store.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

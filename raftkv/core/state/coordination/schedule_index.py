@@ -3,8 +3,6 @@
 The index is derived from the keys, and no result of an operation depends on it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from raftkv.core.state.key_index import sorted_in_pieces

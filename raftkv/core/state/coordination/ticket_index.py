@@ -3,8 +3,6 @@
 The index is derived from the keys. Its order depends only on them, so it is the same whenever it was built.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Sequence
 

@@ -34,8 +34,6 @@ A change of leader can delay an expiry by a round trip between the members, and 
 leader waits for the old leader's lease to expire.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple

@@ -1,7 +1,5 @@
 """Deletes overdue keys in bounded steps. Each deletion is an ordinary one, with a revision of its own."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftkv.common.protocol.versions import CORRECTIONS_VERSION

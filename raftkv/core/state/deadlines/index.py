@@ -8,8 +8,6 @@ So one sorted index finds both the next key to delete and the key of a lease, wi
 from the records, and nothing that it returns depends on when it was built.
 """
 
-from __future__ import annotations
-
 import threading
 from array import array
 from bisect import bisect_left, bisect_right

@@ -5,8 +5,6 @@ both run. An outage raises it until the outage is counted, and so does setting t
 settings tell these two apart. All members must use the same numbers.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 TOLERANCE_MS: Final = 1000

@@ -1,7 +1,5 @@
 """Carries out the requests of etcd's Auth service that change users and roles."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Final

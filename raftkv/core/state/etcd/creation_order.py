@@ -4,8 +4,6 @@ Each waiting client has a key, and asks for the key that was created just before
 read would have to search all keys of the range, and its cost would grow with the number of waiting clients.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterable
 

@@ -1,7 +1,5 @@
 """Encodes keys and their records as the KeyValue messages of etcd's API."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import pairwise
 from typing import Any, Final

@@ -1,8 +1,6 @@
 """Leases and the keys attached to them. The state machine ends no lease because of its time: the leader revokes it
 through the log (services/leases/lessor.py)."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace

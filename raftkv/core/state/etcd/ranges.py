@@ -4,8 +4,6 @@ A response with a million keys takes seconds. If the replica's lock were held fo
 heartbeats, and the other members would elect a new one. So another thread reads a large range, from a `RangeCopy`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import cmp_to_key

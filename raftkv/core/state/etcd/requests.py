@@ -4,8 +4,6 @@ Each request is checked completely before it changes anything, so a request that
 succeeds increases the revision by one, even if it changes many keys. If it changes none, the revision stays the same.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 from typing import Any, Final

@@ -8,8 +8,6 @@ A response that waits to be encoded needs about 16 bytes for each key, and keeps
 overwritten.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Carries out transactions of etcd's API: comparisons, and then the operations of one of two branches."""
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable
 from typing import Any, Final

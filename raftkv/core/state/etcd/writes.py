@@ -1,7 +1,5 @@
 """Writes and deletes keys as etcd's API defines it. The caller increases the store's revision."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from raftkv.common.protocol import errors

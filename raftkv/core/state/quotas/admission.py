@@ -5,8 +5,6 @@ several levels. Each level allows more than the one below it, so writes of a low
 higher one. All members must use the same numbers.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftkv.common.protocol import errors

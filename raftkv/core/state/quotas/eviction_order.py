@@ -4,8 +4,6 @@ The order depends only on the records, so a member that has loaded them from a s
 by ranges of revisions, and only the oldest group is sorted. So no step takes longer for millions of keys.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Collection
 from typing import Final

@@ -1,7 +1,5 @@
 """One quota: the rule that the log has set, and the usage that each member derives from the keys."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 

@@ -7,8 +7,6 @@ Counting the keys of a new quota, and evicting after one was lowered, may take s
 step of that work, and the leader proposes entries while `has_work`. All members must use the same sizes of steps.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final, Protocol

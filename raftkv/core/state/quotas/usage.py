@@ -4,8 +4,6 @@ Counters for every prefix would slow down each write. So a thread reads the keys
 lock. Each key counts at most once, but keys that change meanwhile are not all seen at the same moment.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator

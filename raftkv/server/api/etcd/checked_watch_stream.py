@@ -5,8 +5,6 @@ stream's watches again before it sends more events to the stream. If the user ha
 watch, the watch ends, and shows nothing that was written after the change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from raftkv.common.rpc.call import Call

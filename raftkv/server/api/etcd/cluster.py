@@ -1,7 +1,5 @@
 """etcd's Cluster service: lists and changes the members."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Decodes the requests of etcd's API, unless they are too large."""
 
-from __future__ import annotations
-
 from typing import Any, Final, TypeVar, cast
 
 from google.protobuf.empty_pb2 import Empty

@@ -6,8 +6,6 @@ interpreter's lock from the heartbeats. Only the part of a response that is in m
 responses take little memory, since they only refer to their records.
 """
 
-from __future__ import annotations
-
 import io
 import time
 from collections.abc import Callable, Iterator

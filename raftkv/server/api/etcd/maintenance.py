@@ -1,7 +1,5 @@
 """The service Maintenance."""
 
-from __future__ import annotations
-
 import hashlib
 import math
 import struct

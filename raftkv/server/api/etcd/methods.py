@@ -1,7 +1,5 @@
 """Serves the unary calls of etcd's API: checks the caller, calls the server's method, and sends its response."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, Final, cast
 

@@ -1,7 +1,5 @@
 """Registers the methods of etcd's API."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The service Watch: handles one stream of a client, which may have any number of watches."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from functools import partial

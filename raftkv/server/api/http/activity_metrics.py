@@ -1,7 +1,5 @@
 """etcd's metrics of requests, watches, leases and health checks."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping
 

@@ -1,7 +1,5 @@
 """Reads metrics in a thread of their own, since a hanging disk must not block the thread that serves all clients."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Writes metrics in Prometheus' text format. protocol/metric_table.py declares them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import accumulate
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 Each request calls the gRPC method of its path, and the messages of the response are converted to JSON.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import re

@@ -1,7 +1,5 @@
 """Serves one request of HTTP/2 that is not gRPC, with the same handler as a request of HTTP/1.1 (session.py)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import h11

@@ -1,7 +1,5 @@
 """Collects a node's metrics for Prometheus. protocol/metric_table.py declares them."""
 
-from __future__ import annotations
-
 import mmap
 import os
 import time

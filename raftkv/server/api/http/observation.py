@@ -8,8 +8,6 @@ program adds two query parameters: `run` from the previous response, and `after`
 get only new `traffic`, it passes that response's `time` as `since`.
 """
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from collections.abc import Callable, Iterable, Iterator

@@ -8,8 +8,6 @@ another site has two ways to read the responses:
   no `Origin` with a GET. Only the header `Host` shows this. With https it fails, since the certificate lacks the name.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Sequence
 

@@ -4,8 +4,6 @@ Liveness depends only on this process, because a restart can't fix anything else
 would only prolong it.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """The metrics of work queues and locks. Only the leader has them, since only it knows the present log time."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field

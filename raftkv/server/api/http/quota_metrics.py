@@ -1,7 +1,5 @@
 """The metrics of quotas and evictions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

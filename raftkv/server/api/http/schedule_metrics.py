@@ -1,7 +1,5 @@
 """The metrics of schedules. Only the leader has them, since a follower's copy of the records may be outdated."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """Passes the requests that are not gRPC to the JSON gateway, or to a page: the version, the health or the metrics."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from functools import partial

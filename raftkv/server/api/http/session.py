@@ -1,7 +1,5 @@
 """Serves the requests of an HTTP/1.1 connection, one after the other."""
 
-from __future__ import annotations
-
 import re
 import threading
 from collections.abc import Callable, Iterable, Sequence

@@ -10,8 +10,6 @@ The file stays readable while it is open, even if a newer snapshot replaces it, 
 time.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Generator, Iterator

@@ -7,8 +7,6 @@ response is its result, a status that means *unknown* (UNAVAILABLE, DEADLINE_EXC
 refused the write, UNAUTHENTICATED or RESOURCE_EXHAUSTED.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Sequence
 from typing import Any, Final

@@ -6,8 +6,6 @@ and the flow-control window is not extended. So a client that does not read its 
 Budgets limit the memory for all clients together (services/admission/budgets.py).
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import deque

@@ -6,8 +6,6 @@ has not taken over in time, and the leader goes on leading. UNAVAILABLE and DEAD
 unknown, unless a trailer says otherwise (`RpcError.had_no_effect`).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping
 from typing import Final

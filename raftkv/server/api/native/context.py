@@ -1,7 +1,5 @@
 """What the calls of the native API share: the server, the budgets, and the thread that ends overdue calls."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter, deque
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 A member passes the call on to the founder that it names, so the administrator needs to reach only one of them.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftkv.common.rpc import StatusCode

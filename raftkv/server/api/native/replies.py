@@ -1,7 +1,5 @@
 """Encodes the replies of the RPC ServeClientStream, and lists of keys."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final
 

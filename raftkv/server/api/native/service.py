@@ -1,7 +1,5 @@
 """Registers the methods of the native API."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Sequence
 from functools import partial
 from typing import Any, Final

@@ -4,8 +4,6 @@ The usual batch is counted by its codes. It is decoded only if it is sampled, sl
 keys of a timed request are always sampled, with the weight 1: at a low rate, random sampling would draw too few.
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Sequence

@@ -7,8 +7,6 @@ RESOURCE_EXHAUSTED, FAILED_PRECONDITION, PERMISSION_DENIED and UNAUTHENTICATED. 
 member does not lead, that an earlier write of the stream has failed, or that rights have changed.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial

@@ -4,8 +4,6 @@ The text has no quoting. It consists of a command and its arguments, with one sp
 `SET` is the unchanged rest of the text, with all its spaces.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -7,8 +7,6 @@ Both directions have backpressure. Requests that the leader has not acknowledged
 window, and the relay's thread reads no further response while the client does not read.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

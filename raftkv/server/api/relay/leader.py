@@ -1,7 +1,5 @@
 """Serves the RPC Relay: gives a relayed call to its method, as if the client had connected to this member."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final, cast
 

@@ -4,8 +4,6 @@ A member without a leader passes, since a load balancer would otherwise drop all
 the only service name is `""`, which means the whole server.
 """
 
-from __future__ import annotations
-
 import threading
 from functools import partial
 

@@ -5,8 +5,6 @@ those of an etcd client in the same process. But the paths of the calls have the
 prefix is removed from the descriptors that clients get.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cache
 from typing import Final

@@ -1,7 +1,5 @@
 """Logs the steps of the deadlines' clock, and those of the wall clocks that explain why keys expire late."""
 
-from __future__ import annotations
-
 import logging
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Tells DOCTOR how this node is run, and warns of limits that do not fit its container."""
 
-from __future__ import annotations
-
 from raftkv.common.rpc.sockets.ports import SHARED, Port
 from raftkv.server.config import NodeConfig
 from raftkv.server.config.fields import is_derived

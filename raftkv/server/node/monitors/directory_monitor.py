@@ -5,8 +5,6 @@ The node's writes still succeed then, since they go to what it has opened. But a
 The check reads no contents and writes nothing. It has a thread of its own, since it hangs if the file system does.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Final

@@ -11,8 +11,6 @@ otherwise keep finding it, and at `STALL_S` they have little time left to renew 
 The writing thread holds the replica's lock, so nothing here takes that lock, or changes the term, the vote or the log.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 The store, quotas and the history have metrics of their own. docs/operating/limits.md lists all limits.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import time

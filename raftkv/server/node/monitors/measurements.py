@@ -1,8 +1,6 @@
 """The metrics of the parts that only the node knows (api/http/metrics.py has the others), and the figures for the
 client's command DOCTOR. All functions are safe from any thread."""
 
-from __future__ import annotations
-
 import dataclasses
 import time
 from collections.abc import Iterable, Iterator, Mapping

@@ -4,8 +4,6 @@ Each RequestVote, each AppendEntries with entries, and each reply to them gets a
 unless they are rejected. The lines have terms, indexes and sizes, but never an entry's content.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import Iterable

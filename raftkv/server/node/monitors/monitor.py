@@ -1,7 +1,5 @@
 """Measures a running node, for its metrics, DOCTOR and the live view. It only reads the node's parts."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from dataclasses import dataclass

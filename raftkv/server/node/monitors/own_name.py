@@ -5,8 +5,6 @@ the node. The name is looked up again only while the member is cut off, and by a
 hang.
 """
 
-from __future__ import annotations
-
 import math
 import socket
 import threading

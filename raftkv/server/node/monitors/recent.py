@@ -4,8 +4,6 @@ Totals since the start would hide a new fault of an old node, and report a fault
 themselves stay cumulative, since Prometheus computes its own windows.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable, Mapping

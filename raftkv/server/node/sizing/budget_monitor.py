@@ -4,8 +4,6 @@ The measurements have a thread of their own, since they block while the file sys
 meanwhile.
 """
 
-from __future__ import annotations
-
 import math
 from array import array
 from collections.abc import Callable, Iterable, Mapping

@@ -1,7 +1,5 @@
 """Keeps the limits that fit the members' budgets up to date (config/fitted_limits.py), and logs lowered limits."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection, Mapping
 

@@ -1,7 +1,5 @@
 """Finds out how much memory this process may use, and how much it uses."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterator

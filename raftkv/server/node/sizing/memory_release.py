@@ -6,8 +6,6 @@ is empty, so a few remaining small keys can keep the memory of many deleted ones
 process's *overhead*, which lowers its budget.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 docs/maintaining/architecture.md ("Fitting the machine") defines the terms.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 from typing import Final

@@ -7,8 +7,6 @@ that see different responses would found different clusters, or take the same id
 A machine with a later number than the founding members joins the running cluster.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 

@@ -3,8 +3,6 @@
 A member is removed if a peer has committed a configuration without it, later than the one that added it.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Callable, Iterable

@@ -5,8 +5,6 @@ has data. In addition, all founders must have responded, or a majority must have
 cluster to contact them. With FOUNDING = init, all founders must respond, and `raftkv init` must give its permission.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 from enum import Enum

@@ -1,7 +1,5 @@
 """Computes what a derived cluster records about its ancestors, and checks that creating it causes no split brain."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 

@@ -1,7 +1,5 @@
 """Finds a member's id for etcd's command line, which has only names and addresses."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 

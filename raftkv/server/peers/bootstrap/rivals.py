@@ -3,8 +3,6 @@
 Each cluster may have acknowledged writes that the other lacks, so only the operator can choose which one to keep.
 """
 
-from __future__ import annotations
-
 from raftkv.common.protocol.cluster_ids import is_derived, is_marked_as_copy, share_origin
 from raftkv.core.raft.types import is_another_incarnation
 from raftkv.server.peers.membership import Membership, entry_at, has_member, is_related

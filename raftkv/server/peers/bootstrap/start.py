@@ -4,8 +4,6 @@ A data directory that has log entries never changes its cluster. An empty one ma
 running cluster has at its address.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace

@@ -9,8 +9,6 @@ Once the member knows of a leader, it never gives way, since each cluster may ha
 (rivals.py). Clocks do not decide which cluster is the later one: it is the one that has taken over the other's machine.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from enum import Enum

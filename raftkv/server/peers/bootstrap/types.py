@@ -1,7 +1,5 @@
 """The inputs and the outcomes of the decisions in this package."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum

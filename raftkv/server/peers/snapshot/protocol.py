@@ -17,8 +17,6 @@ leader. A stream with another snapshot begins a new file. Two snapshots are the 
 have the same size and checksum. Once a new stream has begun, chunks of the older one are refused.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -11,8 +11,6 @@ process restarts to load it, before it has acknowledged the snapshot.
 An interrupted transfer, a damaged file or a full disk is noticed before the installation, so it does not stop the node.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass

@@ -9,8 +9,6 @@ heartbeat. A request beyond the limit of transfers fails at once. A request for 
 snapshot ends with that transfer.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import Counter

@@ -4,8 +4,6 @@ The compiled form uses protocol/protobuf.py. In plain Python, protobuf's library
 which it makes three more copies.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, Final
 

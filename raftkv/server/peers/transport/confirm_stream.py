@@ -4,8 +4,6 @@ An event loop reads the stream at each end, so a confirmation takes no thread sw
 sender, and its response shows that the voter has admitted the stream.
 """
 
-from __future__ import annotations
-
 import math
 import socket
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Each connection carries one call of Identify, as the check for copies does (copy
 the peer's, and that the peer's own connection to this member works.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from functools import partial
 from typing import Final

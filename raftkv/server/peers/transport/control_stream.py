@@ -4,8 +4,6 @@ Pings show that the connection works, measure its round-trip time, and let the p
 is no copy of a member (copy_check.py).
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Final

@@ -6,8 +6,6 @@ Fields may be missing: a peer that knows only the fields in the Raft paper (figu
 acknowledgements have neither a round nor an index, so they have no effect.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final

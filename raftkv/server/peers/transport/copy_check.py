@@ -6,8 +6,6 @@ trips, so it is done in advance, when the member's pings arrive (control_stream.
 the candidate has just been started.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Carries the requests and replies with which members compare their states (replica/comparison.py)."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Measures the link to a peer, and derives from that how long the peer may be silent."""
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from typing import Final

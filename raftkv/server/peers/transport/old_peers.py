@@ -9,8 +9,6 @@ accepts the requests meanwhile, which is safe: an older leader proposes only ent
 caller that sends no identity, such as a program with its own stubs, is never refused.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """Finds out which process listens at a peer's address, if any."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final

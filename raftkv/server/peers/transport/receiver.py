@@ -4,8 +4,6 @@ Each request of Raft is converted to a message for the algorithm, with a number.
 number, which identifies the call that waits for the reply.
 """
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections import defaultdict

@@ -8,8 +8,6 @@ nor a new leader waits for a handshake. Snapshots are sent by snapshot/sender.py
 Only silence ends a stream, never the time that a request takes to arrive (link.py).
 """
 
-from __future__ import annotations
-
 import math
 import threading
 from collections import deque

@@ -4,8 +4,6 @@ The algorithm's messages do not suffice: learners and members without a vote sen
 waits for its disk processes none.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Final

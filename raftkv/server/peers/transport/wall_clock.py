@@ -1,7 +1,5 @@
 """Estimates a peer's wall clock from the times in its replies, for the deadlines of keys (replica/timekeeper.py)."""
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

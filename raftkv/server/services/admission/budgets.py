@@ -20,8 +20,6 @@ Clients that do not read their responses must not affect the others:
   be slow, and the server can't see that a part of a response has been read.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

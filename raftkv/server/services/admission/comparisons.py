@@ -5,8 +5,6 @@ machine can't stop early without a new version. So the cost is estimated before 
 do not overlap are never refused: together, they cost no more than one comparison of all keys. Safe from any thread.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from itertools import chain, pairwise

@@ -16,8 +16,6 @@ reserves take 27 MB of memory, plus 2 MB for each user. The leases that Celery a
 count, because the store's size already limits those keys. Each takes about 700 bytes beyond MAX_STATE_BYTES.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """Checks clients' requests against the configured limits before the node processes them."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Sequence
 from dataclasses import dataclass
 from typing import Final

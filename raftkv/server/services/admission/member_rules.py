@@ -1,8 +1,6 @@
 """etcd's rules for the membership, which `raftkv-etcd` switches on: its limit of learners, its strict check of changes,
 and a scheme (http or https) for each member."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Set
 from dataclasses import dataclass, field
 from typing import Final

@@ -7,8 +7,6 @@ One such request is a transaction that would evict all keys of a quota, and then
 lets it exceed the quota, but eviction then continues until the prefix is within the quota itself.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Container, Iterable, Iterator
 from contextlib import suppress

@@ -5,8 +5,6 @@ A state machine that is being rebuilt does not equal any earlier state of the cl
 roles that protect them. So the table comes before the check of the caller's rights.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Mapping
 from enum import Enum

@@ -6,8 +6,6 @@ check. If any user loses a right before it is applied, the state machine refuses
 and carried out again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final
 

@@ -3,8 +3,6 @@
 A batch may have operations of many threads of a client, so one that is not allowed must not make the others fail.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Sequence
 from typing import Final
 

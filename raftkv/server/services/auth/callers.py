@@ -3,8 +3,6 @@
 Each decision uses the current users and roles, so a change takes effect at once, also for streams that are open.
 """
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace

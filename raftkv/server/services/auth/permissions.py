@@ -4,8 +4,6 @@ A transaction needs those of its comparisons and of both branches. So whether it
 values of keys, and reveals nothing about them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import ClassVar, Final, Protocol

@@ -4,8 +4,6 @@ These are the settings TRUSTED_NETWORKS and CLIENT_CERTS = auto. The refusals ha
 text after one.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

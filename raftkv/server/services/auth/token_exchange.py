@@ -4,8 +4,6 @@ Each member polls the others, instead of being notified by them, because a membe
 of tokens.
 """
 
-from __future__ import annotations
-
 import time
 from functools import partial
 from typing import Final

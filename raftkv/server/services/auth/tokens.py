@@ -8,8 +8,6 @@ A token also expires if it has not been used at any member for TOKEN_TTL (token_
 this time counts from its creation, by the clock of the member that created it. So the members' clocks should agree.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import struct

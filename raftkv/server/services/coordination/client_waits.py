@@ -4,8 +4,6 @@ The call "Wait" begins a wait. So does a lock operation whose ticket has to queu
 a call. The operation's argument `waits` is then the token that identifies the wait.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final

@@ -8,8 +8,6 @@ same lock at once.
 No thread waits here. A caller's steps are a generator that yields each request (steps.py).
 """
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Counts the jobs of work queues, for people and their programs, and for the budget of responses."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from functools import partial

@@ -9,8 +9,6 @@ lease. An offer that is not accepted soon goes to two more workers, so that many
 than a single one.
 """
 
-from __future__ import annotations
-
 import time
 from collections import OrderedDict, deque
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 Entries name no users, so only the member that has checked the caller can log a deletion.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

@@ -1,7 +1,5 @@
 """Reads named keys at a revision, so that a client can read any number of keys atomically, in steps."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from raftkv.common.protocol.operations import FOUND, MISSING

@@ -5,8 +5,6 @@ are copied, and another thread reads the copy. Such *long* reads take turns: twe
 for too long, and take too much memory, and twenty busy threads would keep the interpreter's lock from the heartbeats.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

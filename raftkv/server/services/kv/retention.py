@@ -5,8 +5,6 @@ revision, since any may become the leader. A member knows no times from before i
 revision later than the leader. So a revision may be kept for too long, but never for too short a time.
 """
 
-from __future__ import annotations
-
 import time
 from bisect import bisect_left
 from collections.abc import Callable

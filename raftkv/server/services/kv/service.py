@@ -1,7 +1,5 @@
 """Reads and writes keys, ranges and transactions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Protocol

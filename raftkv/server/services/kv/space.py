@@ -1,7 +1,5 @@
 """Tells callers what takes the space of the store and why it is full, and logs when the store or a quota is full."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future

@@ -1,7 +1,5 @@
 """Tells clients what they need to undo a deletion: the revision before it, and the keys of that revision."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 

@@ -13,8 +13,6 @@ A revocation is proposed only in the term in which the time was measured. Otherw
 revoke leases that its successor has renewed.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 from collections import defaultdict

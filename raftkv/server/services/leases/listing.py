@@ -5,8 +5,6 @@ a time, and all waiting callers share the next list. So many callers need no mor
 caller.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial

@@ -1,8 +1,6 @@
 """Records renewals of leases, and the passing of time, in the log, so that the next leader knows how long each lease
 has left. A cluster without leases writes no such entries."""
 
-from __future__ import annotations
-
 from raftkv.common.protocol.requests import MAX_RENEWALS
 from raftkv.core.raft.types import EntryKind, Proposal
 from raftkv.core.state.etcd.leases import encode_renewals

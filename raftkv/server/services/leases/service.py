@@ -1,7 +1,5 @@
 """Grants, renews and revokes leases."""
 
-from __future__ import annotations
-
 import math
 import random
 from collections import deque

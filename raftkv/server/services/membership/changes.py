@@ -4,8 +4,6 @@ The leader may change meanwhile, or restart. So this member makes a change again
 same change twice has the same effect as once.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from contextlib import suppress

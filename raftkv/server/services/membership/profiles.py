@@ -6,8 +6,6 @@ from the introduction, so that clients get the right addresses even before there
 default settings make no call and append no entry.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterable

@@ -3,8 +3,6 @@
 The calling thread waits, not the algorithm: the leader refuses such a target at once, and so goes on accepting writes.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Final

@@ -3,8 +3,6 @@
 A rate covers the current window and the one before. Threads count without a lock, so a rare count may be lost.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import OrderedDict

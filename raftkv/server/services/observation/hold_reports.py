@@ -3,8 +3,6 @@
 This is soft state in the memory of the member that serves the renewals. No result of an operation depends on it.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Container, Iterable
 from typing import Final, NamedTuple

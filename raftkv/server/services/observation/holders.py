@@ -1,7 +1,5 @@
 """Tells which process holds a lock, since when, and what the lock is for."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from enum import Enum
 from itertools import islice

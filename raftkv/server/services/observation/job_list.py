@@ -1,7 +1,5 @@
 """Describes single jobs, for the call "Jobs". These functions run under the replica's lock."""
 
-from __future__ import annotations
-
 from itertools import chain, islice
 
 from raftkv.common.protocol.queue_keys import FAILED, FAILED_ORDER, JOBS, ORDER, TAKEN, is_delayed, is_failed_job

@@ -3,8 +3,6 @@
 These functions run under the replica's lock, so they examine a bounded number of jobs.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 Keys can be secrets, as those of Django's sessions are. So a line has only their prefix, and no value or password.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

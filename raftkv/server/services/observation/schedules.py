@@ -1,7 +1,5 @@
 """Tells whether the runs of each schedule happen, from its record, its claims and its lock."""
 
-from __future__ import annotations
-
 import time
 from bisect import bisect_left
 from collections.abc import Callable

@@ -1,8 +1,6 @@
 """Names what a request does, which keys it concerns, and how it has ended. Kinds and outcomes are labels of metrics,
 so none of them is a client's text."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from contextlib import suppress

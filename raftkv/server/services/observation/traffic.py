@@ -1,7 +1,5 @@
 """Collects what the APIs report about their clients' requests."""
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from typing import Final

@@ -4,8 +4,6 @@ A request may have parts from many threads of a client, so the rest of it is car
 `is_single`, the first refusal is raised instead, and nothing is carried out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final
 

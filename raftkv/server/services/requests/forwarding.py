@@ -9,8 +9,6 @@ All requests share one stream to the leader. A read that arrives while a request
 for the next one, because the index must not be older than the read.
 """
 
-from __future__ import annotations
-
 import itertools
 import threading
 import time

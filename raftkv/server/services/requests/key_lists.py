@@ -1,8 +1,6 @@
 """Finds the keys with a prefix, in short steps. In one step, a million keys would hold the interpreter's lock
 for longer than an election timeout."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, NamedTuple

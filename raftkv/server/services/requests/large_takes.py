@@ -4,8 +4,6 @@ A take (the operation that takes a job from a queue) is a few bytes in the log, 
 replication slows it, but each member copies its job.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 from collections.abc import Callable

@@ -6,8 +6,6 @@ No thread waits for an outcome: the replica passes it to a `_LeaderOnlyWaiter`, 
 for each call, a node served less than a third as many.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, Literal, Protocol

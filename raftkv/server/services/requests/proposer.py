@@ -8,8 +8,6 @@ member itself:
   tell which deadlines have passed.
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
 import time

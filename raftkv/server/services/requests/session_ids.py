@@ -6,8 +6,6 @@ user gets ids that are encrypted with a key of its own. Any number that the user
 decrypts to an id that no session has.
 """
 
-from __future__ import annotations
-
 import hmac
 from typing import Final
 

@@ -14,8 +14,6 @@ Only the revocation of a lease may be applied out of order. The state machine re
 than at the check, but applies the writes that were proposed with it or soon after it.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from typing import Final

@@ -3,8 +3,6 @@
 Members do not log in. Only their certificates, or a port that clients can't reach, tell them from clients.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Final

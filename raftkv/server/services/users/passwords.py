@@ -8,8 +8,6 @@ as a digest whose key exists only in this process. The digest covers the stored 
 A wrong password always costs a full hash.
 """
 
-from __future__ import annotations
-
 import hmac
 import logging
 import os

@@ -3,8 +3,6 @@
 Changes go through the log. Passwords are hashed before that, so the log contains only their hashes.
 """
 
-from __future__ import annotations
-
 import os
 from functools import partial
 from typing import Any, Final, cast

@@ -1,7 +1,5 @@
 """Waits until a key is deleted, or a key in a range changes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from raftkv.server.services.watches.hub import EventHub

@@ -10,8 +10,6 @@ live. If the history was compacted meanwhile, the watch ends with an error. For 
 position in the history, no changes. The watchers that are behind take turns (`_choose_start`).
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from bisect import bisect_left

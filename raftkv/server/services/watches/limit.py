@@ -1,7 +1,5 @@
 """Limits the watches of all clients of a member, and the events that they have not read."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Final

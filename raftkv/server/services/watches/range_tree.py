@@ -4,8 +4,6 @@ It is an interval tree (Cormen et al., "Introduction to Algorithms", on augmenti
 the ranges, in which each node knows the highest end in its subtree. Random priorities balance it, as in a treap.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Final
 

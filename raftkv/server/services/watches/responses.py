@@ -4,8 +4,6 @@ Thousands of watchers may get the same change. So each event is encoded only onc
 watch: protobuf allows fields in any order, so the hub appends it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from itertools import groupby
 from typing import Final

@@ -1,7 +1,5 @@
 """The watchers of a node, and an index that finds the watchers of a key."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol

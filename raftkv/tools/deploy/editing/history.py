@@ -4,8 +4,6 @@
 another copy of the folder.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from contextlib import suppress

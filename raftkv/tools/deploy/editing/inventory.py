@@ -5,8 +5,6 @@ own certificates, those of an interrupted command, those that were made by hand,
 functions raise Failed.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace

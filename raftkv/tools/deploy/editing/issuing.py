@@ -5,8 +5,6 @@ are being replaced, the new ones are also in `next-ca.pem` and `next-peer-ca.pem
 decides whether the old or the new CA signs a certificate.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from datetime import datetime, timezone

@@ -1,7 +1,5 @@
 """Tells the operator what `raftkv setup` has written, and which commands install the changes on the cluster."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta, timezone

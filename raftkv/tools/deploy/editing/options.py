@@ -3,8 +3,6 @@
 A name that passes these checks contains no character that is special to a shell, to systemd or to Compose.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ The description is written first. So an interruption never loses a serial number
 that the description has not recorded.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from dataclasses import replace

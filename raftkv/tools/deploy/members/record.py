@@ -1,7 +1,5 @@
 """What `raftkv init` knows of a cluster before it asks the members, and what it remembers for its next run."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from contextlib import suppress

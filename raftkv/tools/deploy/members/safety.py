@@ -1,7 +1,5 @@
 """Asks the members whether a step of `raftkv setup` would lock anybody out. It changes nothing."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Asks each member for its status, for `raftkv init`: directly if it responds, and otherwise through another member."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Final

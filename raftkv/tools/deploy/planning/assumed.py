@@ -3,8 +3,6 @@
 `setup` asks no machine, so they assume that the cluster is otherwise healthy.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from raftkv.tools.deploy.folder import Description, Machine

@@ -1,7 +1,5 @@
 """The observed state from which a plan is made. The defaults describe a machine and a member that need no step."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any

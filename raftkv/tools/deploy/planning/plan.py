@@ -4,8 +4,6 @@
 and a repeated run continues where an interrupted one has ended.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import asdict, replace
 from typing import Final, NamedTuple

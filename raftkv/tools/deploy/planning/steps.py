@@ -1,7 +1,5 @@
 """The steps that apply a change of the folder to the cluster."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import Final

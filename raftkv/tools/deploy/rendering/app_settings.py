@@ -1,7 +1,5 @@
 """The settings that `raftkv app add` prints: three independent snippets of Python."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Final

@@ -3,8 +3,6 @@
 A test compares the results with that release's files. So every later change of a template has to be undone here.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -3,8 +3,6 @@
 All pods of a StatefulSet mount the same Secret, so they share one folder and its certificates.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from base64 import b64encode

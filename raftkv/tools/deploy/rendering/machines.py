@@ -1,7 +1,5 @@
 """Makes the texts in the folder of a machine that runs its node under systemd or Compose."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Merges two changes of a text, line by line. Unlike in diff3, changes of adjacent lines do not conflict."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Callable, Iterator

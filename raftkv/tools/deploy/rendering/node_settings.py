@@ -1,7 +1,5 @@
 """The settings that `raftkv setup` gives every node, under systemd, Compose and Kubernetes alike."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from raftkv.server.config.memory import largest_state

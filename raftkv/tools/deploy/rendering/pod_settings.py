@@ -5,8 +5,6 @@ mistake, the manifests keep the settings that they had before. Leaving out only 
 in all pods, and failing would block a renewal or a revocation.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Reads the templates and scripts from which `raftkv setup` generates its files."""
 
-from __future__ import annotations
-
 import json
 import re
 import sys

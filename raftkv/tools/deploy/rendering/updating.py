@@ -5,8 +5,6 @@ edit, and is merged into the new text. In a conflict, a changed description wins
 newer template. Scripts depend on each other, so they are replaced whole.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

@@ -1,7 +1,5 @@
 """Reads the operator's settings: those of one machine, and those that all share. All functions raise Failed."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from pathlib import Path

@@ -4,8 +4,6 @@ Environments are compared by their contents, so it does not matter who has insta
 ever repaired in place, since a node may still run from it.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain, count

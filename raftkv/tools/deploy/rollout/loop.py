@@ -1,7 +1,5 @@
 """Shows the plan, takes its first step, and plans again, until no step is left."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Final, Protocol

@@ -1,7 +1,5 @@
 """Adds the members' reports to the observed state."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path

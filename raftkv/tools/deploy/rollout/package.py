@@ -1,7 +1,5 @@
 """Reads the wheels that `raftkv apply --package` installs, and tells which of them fit a machine's Python."""
 
-from __future__ import annotations
-
 import io
 import re
 import zipfile

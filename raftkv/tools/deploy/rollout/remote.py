@@ -1,7 +1,5 @@
 """Runs scripts/agent.sh on a machine as root, and holds that machine's lock."""
 
-from __future__ import annotations
-
 import io
 import re
 import shlex

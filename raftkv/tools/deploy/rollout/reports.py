@@ -1,7 +1,5 @@
 """Compares what scripts/agent.sh reports of a machine with that machine's folder. It does no I/O."""
 
-from __future__ import annotations
-
 import difflib
 import re
 from base64 import b64decode

@@ -1,7 +1,5 @@
 """Gathers facts from the folder, the machines and the members, and takes steps. All methods raise Failed."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable

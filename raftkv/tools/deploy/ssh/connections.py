@@ -4,8 +4,6 @@ The operator's ssh configuration decides the route, the keys and the checks of h
 private directory. A watchdog process closes the connections and deletes it when this process ends, even by SIGKILL.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

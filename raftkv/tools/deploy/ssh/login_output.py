@@ -3,8 +3,6 @@
 What ssh prints just before it exits is left to the caller, which may report it as an error, or try another user.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from contextlib import suppress

@@ -4,8 +4,6 @@ A command's standard input carries nothing until sudo has prompted, or the code 
 password reaches only sudo, and sudo never takes the command's input for a password.
 """
 
-from __future__ import annotations
-
 import os
 import selectors
 import subprocess

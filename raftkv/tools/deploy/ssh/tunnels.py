@@ -4,8 +4,6 @@ A tunnel replaces only the TCP connection. The client still verifies the certifi
 No local port stays open, so other users of this computer cannot use a tunnel.
 """
 
-from __future__ import annotations
-
 import argparse
 import errno
 import os

@@ -1,7 +1,5 @@
 """A follower's log has the right length, but the wrong last entry."""
 
-from __future__ import annotations
-
 from raftkv.tools.playground.cluster import Playground
 from raftkv.tools.playground.lessons.lesson import (
     COMMITTED,

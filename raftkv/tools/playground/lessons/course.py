@@ -1,7 +1,5 @@
 """Takes the learner through a lesson. Time stands still between two steps, so the picture fits the text."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from raftkv.server.web.rules import RULES

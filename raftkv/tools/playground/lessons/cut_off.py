@@ -1,7 +1,5 @@
 """A leader is cut off from the majority. A write to it is lost, but was never acknowledged."""
 
-from __future__ import annotations
-
 from raftkv.tools.playground.cluster import Playground
 from raftkv.tools.playground.lessons.lesson import (
     COMMITTED,

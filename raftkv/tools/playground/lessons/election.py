@@ -1,7 +1,5 @@
 """A leader crashes, and the others elect a new one."""
 
-from __future__ import annotations
-
 from raftkv.tools.playground.cluster import Playground
 from raftkv.tools.playground.lessons.lesson import (
     LEADER,

@@ -1,7 +1,5 @@
 """Figure 8 of the Raft paper: an entry is deleted although a majority has it."""
 
-from __future__ import annotations
-
 from raftkv.tools.playground.cluster import Playground
 from raftkv.tools.playground.lessons.lesson import (
     COMMITTED,

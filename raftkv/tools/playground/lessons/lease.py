@@ -1,7 +1,5 @@
 """A leader sleeps while another is elected. It must not serve a read with an old value."""
 
-from __future__ import annotations
-
 from raftkv.tools.playground.cluster import Playground
 from raftkv.tools.playground.lessons.lesson import (
     LEADER,

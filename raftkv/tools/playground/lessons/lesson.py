@@ -5,8 +5,6 @@ on the cluster, yields each `Wait` that it needs, and ends the step with a `Resu
 are switched off: it reports what the nodes have done.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final, NamedTuple
 

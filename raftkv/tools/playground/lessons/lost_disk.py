@@ -1,7 +1,5 @@
 """A node loses its disk. It has no vote until a leader has repaired it."""
 
-from __future__ import annotations
-
 from raftkv.tools.playground.cluster import Playground
 from raftkv.tools.playground.lessons.lesson import (
     COMMITTED,

@@ -1,7 +1,5 @@
 """A new machine replaces the leader's: one member is added, and one removed."""
 
-from __future__ import annotations
-
 from raftkv.tools.playground.cluster import Playground
 from raftkv.tools.playground.lessons.lesson import (
     FIRST,

@@ -1,7 +1,5 @@
 """A voter restarts between the requests of two candidates of one term."""
 
-from __future__ import annotations
-
 from raftkv.tools.playground.cluster import Playground
 from raftkv.tools.playground.lessons.lesson import (
     CANDIDATE,

@@ -1,7 +1,5 @@
 """A follower needs entries that the leader has replaced by a snapshot."""
 
-from __future__ import annotations
-
 from raftkv.tools.playground.cluster import Playground
 from raftkv.tools.playground.lessons.lesson import (
     COMMITTED,

@@ -1,7 +1,5 @@
 """Two candidates get two votes each, and nobody wins the term."""
 
-from __future__ import annotations
-
 from raftkv.tools.playground.cluster import Playground
 from raftkv.tools.playground.lessons.lesson import (
     CANDIDATE,

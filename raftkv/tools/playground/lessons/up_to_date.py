@@ -1,7 +1,5 @@
 """A node that lacks an acknowledged write asks for votes."""
 
-from __future__ import annotations
-
 from raftkv.tools.playground.cluster import Playground
 from raftkv.tools.playground.lessons.lesson import (
     CANDIDATE,

@@ -1,7 +1,5 @@
 """One write, from the client to the commit."""
 
-from __future__ import annotations
-
 from raftkv.tools.playground.cluster import Playground
 from raftkv.tools.playground.lessons.lesson import (
     COMMITTED,

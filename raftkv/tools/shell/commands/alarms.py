@@ -1,7 +1,5 @@
 """The command ALARM, which lists and clears the alarms NOSPACE and CORRUPT."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftkv.client.client import Client

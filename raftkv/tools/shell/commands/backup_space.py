@@ -4,8 +4,6 @@ A sandboxed service or a container cannot see the node's directory, and volumes 
 different device numbers. So the file system counts as shared if a member reports the same free space.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

@@ -1,7 +1,5 @@
 """The command BACKUP."""
 
-from __future__ import annotations
-
 import os
 import select
 import stat

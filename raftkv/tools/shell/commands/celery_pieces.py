@@ -1,7 +1,5 @@
 """Deletes the pieces of Celery's large messages (contrib/celery/pieces.py) whose jobs CANCEL or DISCARD has deleted."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import product

@@ -1,7 +1,5 @@
 """The command CLIENTS. It asks all members, since each serves clients of etcd's API."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftkv.client.client import Client

@@ -1,7 +1,5 @@
 """The format of EXPORT and IMPORT: one JSON object for each key. `help EXPORT` describes the fields."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode, b64encode
 from collections.abc import Callable

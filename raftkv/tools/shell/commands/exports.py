@@ -1,7 +1,5 @@
 """The commands EXPORT and IMPORT. export_lines.py has their format, and importing.py writes the keys."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

@@ -6,8 +6,6 @@ workers would have taken the jobs. The records of schedules, and the records and
 because they are valid only if written after what they describe.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import time

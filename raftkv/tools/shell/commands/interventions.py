@@ -3,8 +3,6 @@
 Each is one conditional transaction, which is marked as an operator's intervention so that the leader logs it.
 """
 
-from __future__ import annotations
-
 from time import monotonic
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The commands GET, RANGE and WATCH, and the scans of keys that LOCKS, RETRY and EXPORT need."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from typing import Any, Final

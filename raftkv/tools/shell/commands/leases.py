@@ -1,7 +1,5 @@
 """The commands LEASE and PUT. A key can be attached to a lease, and is deleted when the lease ends."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The commands LOCK, LOCKS and ELECT. With ELECT, clients elect a leader among themselves."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The actions of the command MEMBER."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Reads the keys of an old revision or of a backup, and chooses those that are safe to write again."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections import Counter

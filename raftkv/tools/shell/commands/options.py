@@ -1,7 +1,5 @@
 """Parses the options of commands, as in `WATCH jobs/ --prefix --limit 5`."""
 
-from __future__ import annotations
-
 import argparse
 import threading
 from collections.abc import Callable, Mapping, Sequence

@@ -9,8 +9,6 @@ If this process is in the foreground of a terminal, the program shares the termi
 password work. Otherwise the program gets its own process group, and this process sends signals to the whole group.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable, Iterator, Mapping, Sequence

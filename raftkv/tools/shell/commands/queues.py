@@ -1,7 +1,5 @@
 """The commands QUEUES, JOBS, ENQUEUE, PAUSE, RESUME, CANCEL, FAILED, RETRY and DISCARD, for work queues."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The commands QUOTA and DELPREFIX."""
 
-from __future__ import annotations
-
 import sys
 
 from raftkv.client.client import Client

@@ -5,8 +5,6 @@
 The position of a word decides whether it is a keyword, so keys and values may be called IF or AND.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Final, TypeVar

@@ -1,7 +1,5 @@
 """The commands USER, ROLE and AUTH, for users and their rights."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Sequence

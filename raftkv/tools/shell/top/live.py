@@ -1,7 +1,5 @@
 """Observes a cluster by asking each member, and redraws a picture of it on a terminal until the user quits."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

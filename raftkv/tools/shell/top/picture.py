@@ -1,7 +1,5 @@
 """Draws a `Moment` (the observed state of a cluster) as text: a table of the members, and the latest events below."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass

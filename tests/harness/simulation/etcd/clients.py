@@ -1,8 +1,6 @@
 """What the simulated clients of etcd's API share. Each checks at once what it is told, by comparing it with the
 committed entries (committed.py)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

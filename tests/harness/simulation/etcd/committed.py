@@ -4,8 +4,6 @@ A state machine of its own applies each entry, one operation after the other, an
 of all keys before and after. So nothing here relies on the history that members keep.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 
 from raftkv.common.protocol.lock_keys import HOLDERS

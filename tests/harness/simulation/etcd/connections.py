@@ -4,8 +4,6 @@ Messages arrive in the order in which they were sent. When one does not get thro
 side hears of it at a time of its own. So the links' cuts, clogs and losses concern these calls, too.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """A client that keeps leases alive, and lets them end."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftkv.wire.etcd import rpc_pb2 as rpc

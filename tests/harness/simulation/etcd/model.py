@@ -1,7 +1,5 @@
 """A slow and simple model of etcd's API: it computes the response that a request must get, from the keys before it."""
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable
 

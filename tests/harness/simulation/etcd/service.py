@@ -4,8 +4,6 @@ What their threads would do happens in events: the regular work of `Server.tick`
 look at the leases. All of them take the time from the world's true clock.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """etcd's API in a run of the simulator: its services at all members, and its clients."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from tests.harness.linearizability.history import Operation, Recorder

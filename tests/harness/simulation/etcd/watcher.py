@@ -1,7 +1,5 @@
 """A client that watches a range at one member after the other."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A client that puts, deletes, reads, transacts and compacts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

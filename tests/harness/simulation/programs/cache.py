@@ -1,7 +1,5 @@
 """The programs share a cache, and keep changing its quota. Its keys have no ttl, so only evictions delete them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from random import Random

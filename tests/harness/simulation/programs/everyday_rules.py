@@ -1,7 +1,5 @@
 """Compares what programs believe of jobs, permits, counters and times to live with the committed state."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterator

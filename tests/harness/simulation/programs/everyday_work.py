@@ -1,7 +1,5 @@
 """What the programs do besides: they put and do jobs, share a semaphore, count, and write keys that expire."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from random import Random

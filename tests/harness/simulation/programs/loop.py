@@ -1,7 +1,5 @@
 """An event loop of asyncio in simulated time."""
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 from asyncio import events

@@ -1,7 +1,5 @@
 """The machines on which programs use the client library, and their faults."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 

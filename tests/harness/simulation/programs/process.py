@@ -1,7 +1,5 @@
 """A process that uses the client library, and the machine on which it runs."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Coroutine
 from typing import Any

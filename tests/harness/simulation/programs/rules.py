@@ -4,8 +4,6 @@ Among the keys of a lock, the oldest belongs to the holder. So each change of th
 that has lost the lock still believes to hold it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

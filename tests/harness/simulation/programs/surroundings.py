@@ -4,8 +4,6 @@ The library's modules get these while a run lasts (`replaced`). Everything that 
 time, the present one, which has a clock and connections of its own.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager

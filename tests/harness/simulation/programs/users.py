@@ -3,8 +3,6 @@
 They get their tokens without a login, since members check passwords in threads.
 """
 
-from __future__ import annotations
-
 from raftkv.common.protocol.key_ranges import prefix_range
 from raftkv.common.protocol.requests import RequestKind, request_operation
 from raftkv.core.raft.types import Proposal

@@ -1,7 +1,5 @@
 """What the programs do: they take locks and write under them, stand for election, and observe it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import aclosing, suppress

@@ -1,7 +1,5 @@
 """Finding the leader, and following it."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

@@ -1,7 +1,5 @@
 """No call takes longer than its timeout, whatever the client is waiting for."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

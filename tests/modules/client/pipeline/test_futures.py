@@ -1,7 +1,5 @@
 """Calls that return futures, and which of them are sent in one message."""
 
-from __future__ import annotations
-
 import concurrent.futures
 import gc
 import threading

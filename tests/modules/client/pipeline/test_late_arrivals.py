@@ -1,7 +1,5 @@
 """A write that the client has sent and given up is never applied after a later write."""
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import threading

@@ -1,7 +1,5 @@
 """The order of writes, and servers with lower limits than the client's, while requests fail or get lost."""
 
-from __future__ import annotations
-
 import random
 import threading
 import time

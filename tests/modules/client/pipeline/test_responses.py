@@ -1,7 +1,5 @@
 """A write is applied at most once, and its error says whether it may have been applied."""
 
-from __future__ import annotations
-
 import ctypes
 import random
 import threading

@@ -1,7 +1,5 @@
 """Decides which calls the client sends in one message, and tells when a message has arrived."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future

@@ -1,7 +1,5 @@
 """The client keeps working when an exception, or another call of the same client, interrupts a call at any line."""
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import gc

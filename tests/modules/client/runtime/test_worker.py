@@ -1,8 +1,6 @@
 """The client's thread: it recovers from a lack of threads or file descriptors, and ends with the client and the
 process."""
 
-from __future__ import annotations
-
 import math
 import multiprocessing
 import os

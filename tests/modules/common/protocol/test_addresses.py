@@ -1,7 +1,5 @@
 """Parsing addresses and lists of members."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

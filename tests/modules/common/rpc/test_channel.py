@@ -1,7 +1,5 @@
 """`Channel`: a socket to which several threads send."""
 
-from __future__ import annotations
-
 from threading import Thread
 from typing import cast
 

@@ -1,7 +1,5 @@
 """Other gRPC clients do things that this project's client never does. See also tests/grpc_interop."""
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Flow control (RFC 9113, section 5.2), and the limits on requests that wait."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Encodes and decodes HTTP/2 frames."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The headers of gRPC calls. The package `hpack` checks how they are encoded."""
 
-from __future__ import annotations
-
 import tracemalloc
 from contextlib import suppress
 

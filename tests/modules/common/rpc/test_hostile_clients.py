@@ -1,7 +1,5 @@
 """The server closes the connection of a client that violates the protocol, and serves all others."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 

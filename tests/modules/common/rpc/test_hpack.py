@@ -1,7 +1,5 @@
 """The HPACK decoder gives the same results as the package `hpack`."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import hpack

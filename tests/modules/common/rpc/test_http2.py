@@ -1,7 +1,5 @@
 """Both ends of an HTTP/2 connection in memory: no sockets, no threads."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

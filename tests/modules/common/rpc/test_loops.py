@@ -1,8 +1,6 @@
 """The threads that read the server's connections: when a connection moves to another one, and that none blocks the
 others."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Callable, Iterator

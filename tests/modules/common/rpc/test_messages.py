@@ -1,7 +1,5 @@
 """Decodes gRPC messages that arrive in parts of any size."""
 
-from __future__ import annotations
-
 import gzip
 import zlib
 

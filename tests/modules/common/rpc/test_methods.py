@@ -1,7 +1,5 @@
 """RPC methods that run in a thread of their own."""
 
-from __future__ import annotations
-
 import gc
 import threading
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The server's side of calls, tested with gRPC's own client and with single frames."""
 
-from __future__ import annotations
-
 import errno
 import select
 import socket

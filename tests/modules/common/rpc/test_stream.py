@@ -1,8 +1,6 @@
 """The client's side of a stream: connected to gRPC's own server, to ours, and to one that sends what a test gives
 it."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

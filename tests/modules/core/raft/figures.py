@@ -1,7 +1,5 @@
 """Scenes for the transcripts (test_transcripts.py) and for other tests: figures 7 and 8 of the Raft paper."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from raftkv.core.raft.messages import AppendEntries, Message, RequestVote

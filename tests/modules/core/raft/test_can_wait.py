@@ -1,7 +1,5 @@
 """Which replies a leader can process later (`Raft.can_wait`)."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Configurations: their encoding, changes, and the history in a log."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import chain, combinations
 

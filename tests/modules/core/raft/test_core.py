@@ -1,7 +1,5 @@
 """`Raft`'s interface to its driver: inputs, `Ready`, and errors."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

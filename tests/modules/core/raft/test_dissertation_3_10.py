@@ -3,8 +3,6 @@
 test_transfer.py has the tests of leases during a transfer.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from raftkv.core.raft.core import NotLeaderError

@@ -3,8 +3,6 @@
 Each test quotes its rule.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from raftkv.core.raft.configuration import Add, ChangeRefused, Promote, Remove

@@ -1,7 +1,5 @@
 """Raft dissertation, section 4.2.1: new servers catch up. Each test quotes its rule."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """Raft dissertation, section 4.2.2: servers are removed, the leader included. Each test quotes its rule."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftkv.core.raft.configuration import Add, Promote, Remove

@@ -1,7 +1,5 @@
 """Raft dissertation, section 6.2: a leader without a majority steps down (CheckQuorum). Each test quotes its rule."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftkv.core.raft.configuration import Remove

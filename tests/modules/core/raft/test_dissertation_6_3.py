@@ -3,8 +3,6 @@
 These tests use a whole cluster; those of the state machine are in tests/modules/core/state.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import pytest

@@ -4,8 +4,6 @@ rule.
 Other rules have their tests in test_reads.py and test_leader_lease.py.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

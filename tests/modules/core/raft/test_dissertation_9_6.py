@@ -1,7 +1,5 @@
 """Raft dissertation, section 9.6: PreVote. Each test quotes its rule."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

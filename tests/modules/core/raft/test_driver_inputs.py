@@ -1,7 +1,5 @@
 """The inputs with which a driver tells a member about its cluster, or controls its timers."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -1,7 +1,5 @@
 """Elections: votes that must not be lost or counted twice, and leaders that must be replaced."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Each invariant detects the states, or the transitions, that violate it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

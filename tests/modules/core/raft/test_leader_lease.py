@@ -3,8 +3,6 @@
 The data structures have their tests in tracker/test_lease.py.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """The promises of voters, and how a new leader waits for them before it commits or serves."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftkv.core.raft.messages import AppendEntries, AppendEntriesReply, RequestVoteReply

@@ -1,7 +1,5 @@
 """The log, also against a simple model."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 import pytest

@@ -5,8 +5,6 @@ For founding members the configuration names no incarnation, and the driver chec
 (tests/modules/server/node/test_lost_disks.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

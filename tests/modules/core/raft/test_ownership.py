@@ -4,8 +4,6 @@ The check reads the source, so it also covers code that rarely runs. It knows a 
 or by their types, and follows them through attributes, items, assignments and loops within one file.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Raft paper, section 5.1: Raft basics. Each test quotes its rule."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftkv.core.raft.messages import AppendEntries, AppendEntriesReply, Message, RequestVote, RequestVoteReply

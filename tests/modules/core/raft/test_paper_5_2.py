@@ -4,8 +4,6 @@ A pre-vote precedes each election (test_dissertation_9_6.py). `LoneMember.stand`
 paper begins.
 """
 
-from __future__ import annotations
-
 import random
 
 import pytest

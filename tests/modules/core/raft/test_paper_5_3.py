@@ -1,7 +1,5 @@
 """Raft paper, section 5.3: log replication. Each test quotes its rule."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftkv.core.raft.core import NotLeaderError

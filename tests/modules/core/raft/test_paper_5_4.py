@@ -1,7 +1,5 @@
 """Raft paper, section 5.4: safety. Each test quotes its rule."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

@@ -1,7 +1,5 @@
 """Raft paper, section 7: log compaction, and the leader that sends a snapshot. Each test quotes its rule."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftkv.core.raft.log import Diverged

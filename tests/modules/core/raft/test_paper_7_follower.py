@@ -3,8 +3,6 @@
 The drivers transfer the file, so the rules of figure 13 about chunks (2 to 4) have their tests there.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from raftkv.core.raft.configuration import encode_configuration

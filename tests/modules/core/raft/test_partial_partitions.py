@@ -9,8 +9,6 @@ all logs are equal when the links fail (otherwise the only hub may lack entries,
 * once all links work again, a leader serves.
 """
 
-from __future__ import annotations
-
 import random
 from itertools import combinations, permutations
 

@@ -9,8 +9,6 @@ end all logs must match, and all members must agree. To see the whole story of a
 The simulator in tests/simulation also simulates disks and checks the histories of clients.
 """
 
-from __future__ import annotations
-
 import random
 import sys
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Reads on the leader, with and without the replica's lock. test_dissertation_6_4.py has the dissertation's rules."""
 
-from __future__ import annotations
-
 from threading import Event, Thread
 from typing import Any
 

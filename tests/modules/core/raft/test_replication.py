@@ -1,7 +1,5 @@
 """Replication with requests and replies that are lost, late or repeated."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Followers that need compacted entries catch up by a snapshot (section 7)."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 

@@ -1,8 +1,6 @@
 """Hints that the leader's process has ended (docs/maintaining/divergences.md). They shorten the time without a leader,
 and must not depose a working one."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftkv.core.raft.messages import Message, RequestVote, RequestVoteReply

@@ -6,8 +6,6 @@ top of the repository:
     python -m tests.modules.core.raft.test_transcripts
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What a leadership transfer means for leases. The transfer itself has its tests in test_dissertation_3_10.py."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

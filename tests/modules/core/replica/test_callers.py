@@ -1,7 +1,5 @@
 """Each caller of a replica gets exactly one response."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

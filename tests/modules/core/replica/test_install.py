@@ -1,7 +1,5 @@
 """How a replica installs a leader's snapshot."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace

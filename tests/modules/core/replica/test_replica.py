@@ -1,7 +1,5 @@
 """In which order a replica carries out what the algorithm returns; its start, status and leadership transfers."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

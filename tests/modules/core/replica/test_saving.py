@@ -1,7 +1,5 @@
 """How a replica saves its state: during writes, after failures, and when a leader's snapshot arrives."""
 
-from __future__ import annotations
-
 import errno
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Requests for a snapshot that includes a certain entry, as backups need them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

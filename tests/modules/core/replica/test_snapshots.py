@@ -1,7 +1,5 @@
 """When a replica saves a snapshot, and which log entries it keeps."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -2,8 +2,6 @@
 ignore candidates while they have a leader, and no append below the commit index."""
 
 # ruff: noqa: F403, F405
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field
 

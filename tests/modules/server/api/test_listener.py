@@ -1,7 +1,5 @@
 """The server: an address of its own, threads for each kind of call, and what happens if one raises."""
 
-from __future__ import annotations
-
 import resource
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Streams whose requests get a response in order."""
 
-from __future__ import annotations
-
 from raftkv.common.rpc import frames
 from raftkv.common.rpc.frames import END_STREAM
 from raftkv.common.rpc.messages import head

@@ -1,7 +1,5 @@
 """The settings of a node: their defaults, valid values, and the errors for invalid ones."""
 
-from __future__ import annotations
-
 import dataclasses
 import math
 import re

@@ -1,7 +1,5 @@
 """Nodes that listen on another address than the one that the others connect to, and clusters with IPv6."""
 
-from __future__ import annotations
-
 import json
 import socket
 import subprocess

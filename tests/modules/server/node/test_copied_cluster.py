@@ -2,8 +2,6 @@
 
 The first entries that the node receives have the original's addresses, and the original has the same cluster id."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress

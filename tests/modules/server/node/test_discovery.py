@@ -1,7 +1,5 @@
 """Nodes that derive their member id from the host name."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

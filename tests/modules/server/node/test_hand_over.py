@@ -1,7 +1,5 @@
 """A node that hands its leadership over before it stops."""
 
-from __future__ import annotations
-
 import math
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """Members that return with an empty disk, or with an outdated one."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path

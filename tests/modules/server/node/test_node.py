@@ -1,7 +1,5 @@
 """Whole nodes: a cluster at work, a node that stops, and errors that have to stop a node."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,8 +1,6 @@
 """A host name may lead to a node of another cluster, since the address of a stopped container can be given to a new
 one."""
 
-from __future__ import annotations
-
 import grpc
 import pytest
 

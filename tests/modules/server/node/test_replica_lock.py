@@ -1,8 +1,6 @@
 """The replica's lock: one thread at a time holds it, every input is processed, and no thread has to process the inputs
 of others for ever."""
 
-from __future__ import annotations
-
 import math
 import threading
 from collections.abc import Callable, Iterator

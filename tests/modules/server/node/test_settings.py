@@ -1,7 +1,5 @@
 """Each setting in config.ini reaches the part of the node that uses it."""
 
-from __future__ import annotations
-
 from dataclasses import fields, replace
 from typing import Any
 

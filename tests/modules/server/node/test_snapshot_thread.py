@@ -1,7 +1,5 @@
 """The background thread that saves snapshots and removes old files."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Generator, Iterator
 from queue import SimpleQueue

@@ -1,7 +1,5 @@
 """Invalid TLS files and settings are refused by name, and changed files are used without a restart."""
 
-from __future__ import annotations
-
 import itertools
 import logging
 import re

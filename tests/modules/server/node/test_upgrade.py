@@ -1,7 +1,5 @@
 """Members of two versions in one cluster."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from raftkv.server.node.node import NodeRuntime

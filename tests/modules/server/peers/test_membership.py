@@ -1,7 +1,5 @@
 """Which requests from other members a member accepts."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

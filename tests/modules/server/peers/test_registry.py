@@ -1,7 +1,5 @@
 """The senders to a peer that moves, or that is removed and added again."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from types import MappingProxyType, SimpleNamespace

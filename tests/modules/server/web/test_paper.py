@@ -1,7 +1,5 @@
 """docs/learning/paper.md names functions and tests that exist, and the web page quotes its rules."""
 
-from __future__ import annotations
-
 import ast
 import re
 from functools import cache

@@ -4,8 +4,6 @@ To simulate faults such as disk errors, a test runs the program with `python -c`
 main().
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import signal

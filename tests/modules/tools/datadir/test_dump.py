@@ -1,7 +1,5 @@
 """`python storage.py DIR`, which prints a data directory."""
 
-from __future__ import annotations
-
 import random
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Creates new data directories from a backup, or from the data directory of a surviving member."""
 
-from __future__ import annotations
-
 import bz2
 import gzip
 import lzma

@@ -1,7 +1,5 @@
 """The commands about the members and the leader."""
 
-from __future__ import annotations
-
 import json
 import sys
 

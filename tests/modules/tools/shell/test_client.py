@@ -1,7 +1,5 @@
 """The program `client.py` with `-c` and with piped input, as scripts and other programs use it."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

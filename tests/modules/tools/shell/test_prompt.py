@@ -1,7 +1,5 @@
 """The program `client.py` on a terminal."""
 
-from __future__ import annotations
-
 import os
 import signal
 import stat

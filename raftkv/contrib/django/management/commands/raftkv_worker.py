@@ -1,7 +1,5 @@
 """The command `manage.py raftkv_worker`, which runs Django's tasks."""
 
-from __future__ import annotations
-
 import logging
 from argparse import ArgumentParser
 from importlib.util import find_spec

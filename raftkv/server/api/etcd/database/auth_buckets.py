@@ -1,7 +1,5 @@
 """Encodes and decodes users and roles as in etcd's database."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Mapping
 from typing import Final

@@ -8,8 +8,6 @@ Only the meta pages have a checksum. So the reader trusts no offset and no page 
 bucket than the file has.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from itertools import chain

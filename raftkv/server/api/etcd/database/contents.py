@@ -6,8 +6,6 @@ remain. If one of these earlier revisions wrote several keys, their positions ar
 sorted order.
 """
 
-from __future__ import annotations
-
 import struct
 import time
 from bisect import bisect_right

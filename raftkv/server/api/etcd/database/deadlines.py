@@ -1,8 +1,6 @@
 """Keeps deadlines in etcd's database. To etcd, each deadline looks like a lease whose TTL is the time that was left.
 raftkv restores the deadlines from additional buckets, which etcd ignores."""
 
-from __future__ import annotations
-
 import json
 import struct
 from collections.abc import Iterator, Mapping

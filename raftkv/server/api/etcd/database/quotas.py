@@ -1,7 +1,5 @@
 """Keeps quotas in etcd's database, in a bucket that etcd ignores."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from typing import Final

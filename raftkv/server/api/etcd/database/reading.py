@@ -4,8 +4,6 @@ A snapshot is the database with its SHA-256 at the end. The database has no curr
 the changes in the bucket `key` (contents.py), which are read once, in order.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 from collections.abc import Callable, Mapping

@@ -5,8 +5,6 @@ WAL has one entry of term 1 for each member, and a snapshot record that covers t
 terms.
 """
 
-from __future__ import annotations
-
 import json
 import struct
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 `ClusterIdentity` decides, and has no clock or network. This module asks the peers on its behalf.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final

@@ -1,7 +1,5 @@
 """Asks the members of a cluster on behalf of a node that starts. ../start.py decides with their responses."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Iterable
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The number of concurrent calls of some methods."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """The limits for the calls of all connections together."""
 
-from __future__ import annotations
-
 import time
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """Limits for the clients at one address."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, closing

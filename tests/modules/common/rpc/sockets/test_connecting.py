@@ -1,7 +1,5 @@
 """Connections to host names: with several addresses, with addresses that change, and with a resolver that hangs."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from contextlib import ExitStack

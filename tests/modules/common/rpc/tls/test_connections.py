@@ -1,7 +1,5 @@
 """TLS between streams and the server, and with other programs."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import subprocess

@@ -1,7 +1,5 @@
 """TLS between members: which certificates prove a member, and the change from connections without TLS."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 from queue import SimpleQueue

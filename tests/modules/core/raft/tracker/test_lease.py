@@ -2,8 +2,6 @@
 test_lease_promises.py.
 """
 
-from __future__ import annotations
-
 import math
 
 import pytest

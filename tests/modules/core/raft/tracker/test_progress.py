@@ -1,7 +1,5 @@
 """`Progress`: what a leader knows about a follower's log."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftkv.core.raft.tracker.progress import Progress, ProgressState

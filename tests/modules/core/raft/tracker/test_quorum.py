@@ -1,7 +1,5 @@
 """Quorums, by table and by brute force against slow, obvious versions."""
 
-from __future__ import annotations
-
 from itertools import chain, combinations, product
 
 import pytest

@@ -1,7 +1,5 @@
 """Which followers get new entries later than others, and when this ends."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 import pytest

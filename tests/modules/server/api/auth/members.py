@@ -1,8 +1,6 @@
 """Nodes with users: alice may read and write below `a/`, bob has no rights, root has all. The names are the
 passwords."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace

@@ -4,8 +4,6 @@ All bounds of ranges are letters. So the model needs only two sets for each lett
 and all keys between this one and the next letter.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from types import SimpleNamespace

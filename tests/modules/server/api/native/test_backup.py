@@ -1,7 +1,5 @@
 """Backups of a running cluster."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """The budget for unsent responses, alone, with a stream, and with real clients."""
 
-from __future__ import annotations
-
 import socket
 import struct
 import subprocess

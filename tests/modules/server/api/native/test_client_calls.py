@@ -1,7 +1,5 @@
 """The RPC ServeClient, with a fake replica."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 from unittest.mock import Mock

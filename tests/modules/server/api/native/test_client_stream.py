@@ -1,7 +1,5 @@
 """The RPC ServeClientStream, with a fake replica."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The RPCs Status, TransferLeadership and ChangeMembership, with a fake algorithm."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

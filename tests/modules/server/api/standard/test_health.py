@@ -1,7 +1,5 @@
 """gRPC's health checks."""
 
-from __future__ import annotations
-
 from typing import cast
 
 import pytest

@@ -1,7 +1,5 @@
 """How a joining node learns from the other members which entry has added it. The test plays these members."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import replace
 

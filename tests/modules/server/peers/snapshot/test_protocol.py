@@ -1,7 +1,5 @@
 """Snapshot transfer between the two ends, without threads or a network."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Snapshot transfer over real gRPC: the sender of a leader, and the receiver of a follower."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

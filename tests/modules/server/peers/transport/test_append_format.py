@@ -1,8 +1,6 @@
 """AppendEntries has the same bytes as from protobuf's library, and is decoded as it would, whether hand-written
 code or the library does the work."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Messages between members are converted to protobuf and back, and malformed ones are refused."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

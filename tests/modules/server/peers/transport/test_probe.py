@@ -1,7 +1,5 @@
 """Whether a peer's process has ended."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from types import SimpleNamespace

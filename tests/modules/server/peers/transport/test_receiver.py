@@ -1,7 +1,5 @@
 """The RPCs between members, with a fake algorithm."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from queue import SimpleQueue

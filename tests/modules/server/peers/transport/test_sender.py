@@ -1,7 +1,5 @@
 """The sender to one peer: calls, failures and pauses."""
 
-from __future__ import annotations
-
 import errno
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """The sender to one peer: its stream for entries and its stream for heartbeats."""
 
-from __future__ import annotations
-
 import threading
 from dataclasses import replace
 from typing import Any
