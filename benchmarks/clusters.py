@@ -93,7 +93,7 @@ class EtcdApiCluster(Cluster):
             connection.request("POST", "/v3/maintenance/status", b"{}")
             response = connection.getresponse()
             return json.load(response) if response.status == 200 else {}
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             return {}
         finally:
             connection.close()

@@ -33,7 +33,7 @@ async def repeat(call: Call, callers: int, seconds: float) -> Turn:
             try:
                 await call(number)
                 done += 1
-            except (Error, TimeoutError):
+            except Error, TimeoutError:
                 failed += 1
             if time.monotonic() >= began + seconds:
                 return

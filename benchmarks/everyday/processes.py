@@ -116,7 +116,7 @@ def measure(pipes: Sequence[Connection], system: str, row: str, seconds: float) 
         for pipe in pipes:
             pipe.send((system, row, seconds))
         rates, failed, times = zip(*(pipe.recv() for pipe in pipes), strict=True)
-    except (EOFError, ConnectionError):
+    except EOFError, ConnectionError:
         raise RuntimeError("a process of callers has ended") from None
     return Turn(sum(rates), sum(failed), mean(times))
 
@@ -165,7 +165,7 @@ def _repeat(call: Callable[[str], object], prefix: str, seconds: float, pause: f
         calls += 1
         try:
             call(f"{prefix}{random.randrange(10**5)}")
-        except (Error, TimeoutError):
+        except Error, TimeoutError:
             failed += 1
         if pause:
             time.sleep(pause)

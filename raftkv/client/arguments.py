@@ -110,7 +110,7 @@ def check_signature(function: Callable[..., object], count: int, requirement: st
         return
     try:
         signature = inspect.signature(function, follow_wrapped=False)
-    except (TypeError, ValueError):  # many callables that are written in C have no signature
+    except TypeError, ValueError:  # many callables that are written in C have no signature
         return
     try:
         signature.bind(*[None] * count)

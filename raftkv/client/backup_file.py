@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from io import BytesIO
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -150,7 +150,7 @@ def _write(cluster: Cluster, path: str, progress: Progress, saving: Progress) ->
 
 
 def _name_for(contents: Contents) -> str:
-    moment = f"{datetime.now(timezone.utc):%Y%m%dT%H%M%S.%f}"[:-3]
+    moment = f"{datetime.now(UTC):%Y%m%dT%H%M%S.%f}"[:-3]
     return f"{moment}Z-{contents.cluster_id.hex()}-{contents.meta.last.index}.raftkv"
 
 
@@ -191,7 +191,7 @@ def _locked(path: str) -> BinaryIO:
             lock_descriptor(file.fileno())
             if not os.path.samestat(os.fstat(file.fileno()), os.stat(path)):
                 raise BlockingIOError  # the lock's former holder has renamed the file
-        except (BlockingIOError, FileNotFoundError):
+        except BlockingIOError, FileNotFoundError:
             file.close()
             text = f"{path}: another client is writing this backup; {_NO_BACKUP}"
             raise NotApplied(text, "FAILED_PRECONDITION") from None

@@ -55,7 +55,7 @@ def parse_url(url: str) -> tuple[list[str], dict[str, Any]]:
             raise WrongValue(f"the URL has an unknown option; the options are {', '.join(_OPTIONS)}, members")
         try:
             arguments[name.removesuffix("_file")] = _OPTIONS[name](unquote(value, errors="surrogateescape"))
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             expected = "a number of seconds" if name == "timeout" else "true or false"
             raise WrongValue(f"the option {name} of the URL must be {expected}") from None
     if login:

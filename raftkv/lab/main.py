@@ -185,5 +185,5 @@ def _read_story(file: Path) -> Run:
     text = read_text(file, MAX_FILE_BYTES)
     try:
         return parse_story(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise WrongUsage(f"{file} is not a story that this version can read; write one with --save") from None

@@ -242,7 +242,7 @@ def _construct(kind: type[Server], id: int, peers: tuple[int, ...], saved: Saved
         vars(node)["_lab_host"] = host
     try:
         kind.__init__(node, id, peers, saved)
-    except (TypeError, AttributeError):
+    except TypeError, AttributeError:
         if hasattr(node, "_lab_effects"):  # Server.__init__ has run, so this is an ordinary error
             raise
     if not hasattr(node, "_lab_effects"):

@@ -138,7 +138,7 @@ def shared_raft_cluster(
         if cluster is not None:
             cluster.restore()
             cluster.clear()
-    except (RuntimeError, TimeoutError):  # a test has damaged the cluster's data
+    except RuntimeError, TimeoutError:  # a test has damaged the cluster's data
         _shared.pop(repr(options)).close()
         cluster = None
     if cluster is None:
@@ -202,7 +202,7 @@ def _announce_switch() -> None:
 
 
 @pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, Any, None]:
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, Any]:
     """Keep the adapters from using the real cluster throughout a test that has a cluster fixture, including the test's
     setup and teardown."""
     definitions = getattr(getattr(item, "_fixtureinfo", None), "name2fixturedefs", {})
@@ -250,7 +250,7 @@ def _new_cluster(options: dict[str, Any]) -> RaftCluster:
 
 
 @pytest.hookimpl(hookwrapper=True)  # this form also works in old versions of pytest
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any]:
     """Add the logs of the running clusters to the report of a failed test, except shared clusters that the test does
     not use."""
     report = (yield).get_result()

@@ -3,7 +3,7 @@
 import os
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
 from pathlib import Path
 from typing import NamedTuple
@@ -26,7 +26,7 @@ class CertifiedKey(NamedTuple):
     key: PrivateKey
 
     def days_left(self) -> float:
-        return (self.certificate.not_valid_after_utc - datetime.now(timezone.utc)) / timedelta(days=1)
+        return (self.certificate.not_valid_after_utc - datetime.now(UTC)) / timedelta(days=1)
 
     def certificate_pem(self) -> bytes:
         return self.certificate.public_bytes(serialization.Encoding.PEM)
@@ -78,7 +78,7 @@ def load_ca(certificate_pem: bytes, key_pem: bytes) -> CertifiedKey:
     try:
         certificate = x509.load_pem_x509_certificate(certificate_pem)
         key = serialization.load_pem_private_key(key_pem, None)
-    except (ValueError, TypeError, UnsupportedAlgorithm):
+    except ValueError, TypeError, UnsupportedAlgorithm:
         raise ValueError("they are not a certificate and a key without a password, in PEM") from None
     if not isinstance(key, PrivateKey):
         raise ValueError("the key is neither for ECDSA nor for RSA")
@@ -118,7 +118,7 @@ def new_revocation_list(ca: CertifiedKey, revoked: Mapping[int, datetime]) -> x5
 
     The list lasts as long as its CA, since OpenSSL refuses all certificates once the list has expired.
     """
-    begin, end = datetime.now(timezone.utc) - timedelta(days=1), ca.certificate.not_valid_after_utc
+    begin, end = datetime.now(UTC) - timedelta(days=1), ca.certificate.not_valid_after_utc
     entries = [x509.RevokedCertificateBuilder(serial, since).build() for serial, since in revoked.items()]
     builder = x509.CertificateRevocationListBuilder(ca.certificate.subject, begin, end, [], entries)
     for extension in (x509.CRLNumber(len(entries)), *_authority_key_ids(ca)):
@@ -147,7 +147,7 @@ def _sign(
     others: Sequence[x509.ExtensionType] = (),
 ) -> CertifiedKey:
     key = key or ec.generate_private_key(ec.SECP256R1())
-    now = datetime.now(timezone.utc)
+    now = datetime.now(UTC)
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
     end = now + timedelta(days=days)
     others = [*others, x509.SubjectKeyIdentifier.from_public_key(key.public_key())]

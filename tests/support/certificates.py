@@ -1,6 +1,6 @@
 """Makes CAs and certificates for tests of TLS, in milliseconds each."""
 
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import NamedTuple
 
@@ -46,7 +46,7 @@ class Authority:
         return files
 
     def revocation_list(self, *certificates: Path) -> bytes:
-        now = datetime.now(timezone.utc)
+        now = datetime.now(UTC)
         serials = [x509.load_pem_x509_certificate(each.read_bytes()).serial_number for each in certificates]
         entries = [x509.RevokedCertificateBuilder(serial, now).build() for serial in serials]
         builder = x509.CertificateRevocationListBuilder(self.own.certificate.subject, now, now, [], entries)
@@ -56,7 +56,7 @@ class Authority:
         """Write a certificate that becomes valid after this time, as if the clock were behind."""
         files = self.issue(name)
         old = x509.load_pem_x509_certificate(files.cert.read_bytes())
-        times = datetime.now(timezone.utc) + timedelta(seconds=seconds), old.not_valid_after_utc
+        times = datetime.now(UTC) + timedelta(seconds=seconds), old.not_valid_after_utc
         builder = x509.CertificateBuilder(old.issuer, old.subject, old.public_key(), 1, *times, [*old.extensions])
         files.cert.write_bytes(builder.sign(self.own.key, SHA256()).public_bytes(Encoding.PEM))
         return files
@@ -65,7 +65,7 @@ class Authority:
         """Write a certificate that became valid `age_days` ago. `usages` replaces its extended key usages."""
         files = self.issue(name, names)
         old = x509.load_pem_x509_certificate(files.cert.read_bytes())
-        times = (datetime.now(timezone.utc) + timedelta(days) for days in (-age_days, days_left))
+        times = (datetime.now(UTC) + timedelta(days) for days in (-age_days, days_left))
         kept = [each for each in old.extensions if usages is None or not isinstance(each.value, x509.ExtendedKeyUsage)]
         builder = x509.CertificateBuilder(old.issuer, old.subject, old.public_key(), old.serial_number, *times, kept)
         if usages:

@@ -102,7 +102,7 @@ class Cluster:
         _raise_failure(status)
         return message
 
-    def listen(self, member: KnownMember, method: str, request: Any, silence_s: float) -> Generator[bytes, None, None]:
+    def listen(self, member: KnownMember, method: str, request: Any, silence_s: float) -> Generator[bytes]:
         """Call a server-streaming gRPC method of a member, and yield its messages. Raises RpcError; its code is
         DEADLINE_EXCEEDED if nothing arrives for `silence_s` plus three times the wait for the last message."""
         events = Mailbox[bytes | RpcError | None]()

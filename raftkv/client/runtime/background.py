@@ -165,5 +165,5 @@ async def poll(check: Callable[[Signal], None], interval_s: float, seconds: floa
 
 
 @types.coroutine
-def _suspend() -> Generator[None, None, None]:
+def _suspend() -> Generator[None]:
     yield

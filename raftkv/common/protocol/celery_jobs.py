@@ -4,7 +4,7 @@ what the commands know of them. No result of the state machine depends on it."""
 import json
 import re
 from collections.abc import Callable
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from itertools import islice
 from typing import Final
 from urllib.parse import quote
@@ -104,7 +104,7 @@ def eta_of(name: bytes, value: bytes, get: Callable[[bytes], bytes | None]) -> f
         eta = datetime.fromisoformat(found[1].decode())
     except ValueError:
         return 0
-    return eta.replace(tzinfo=eta.tzinfo or timezone.utc).timestamp()
+    return eta.replace(tzinfo=eta.tzinfo or UTC).timestamp()
 
 
 def task_of(name: bytes, value: bytes, get: Callable[[bytes], bytes | None]) -> tuple[str, str] | None:
@@ -115,7 +115,7 @@ def task_of(name: bytes, value: bytes, get: Callable[[bytes], bytes | None]) -> 
     try:
         headers, _ = json.JSONDecoder().raw_decode(end[found.end() :].decode())
         return as_text(headers["task"].encode(), _MAX_NAME_BYTES), as_text(headers["id"].encode(), _MAX_NAME_BYTES)
-    except (ValueError, KeyError, AttributeError, RecursionError):
+    except ValueError, KeyError, AttributeError, RecursionError:
         return None
 
 

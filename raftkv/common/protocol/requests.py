@@ -101,7 +101,7 @@ def decode_request(operation: Operation) -> Message:
     """Decode a REQUEST. Raises Malformed."""
     try:
         return MESSAGES[RequestKind(operation.key[0])][0].FromString(operation.value)
-    except (IndexError, ValueError, DecodeError):
+    except IndexError, ValueError, DecodeError:
         raise Malformed("no request of etcd's API that is known here") from None
 
 

@@ -85,7 +85,7 @@ class Methods:
         self,
         path: str,
         request_type: type[Message],
-        handler: Callable[[BlockingStream, Call], Generator[Message, None, None]],
+        handler: Callable[[BlockingStream, Call], Generator[Message]],
         run: Run,
         admit: Admit,
         loop: Loop | None = None,

@@ -249,7 +249,7 @@ def ends_task(method: Callable[..., None]) -> Callable[..., None]:
 
         try:
             attempt()
-        except (StoreFull, Refused):
+        except StoreFull, Refused:
             if _ENDS_TASK.get():  # the outer call is repeated as a whole
                 raise
             UNSTORED.add(task_id, attempt)

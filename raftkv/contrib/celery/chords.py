@@ -126,7 +126,7 @@ class Chord:
             if len(parts) < size:
                 raise ChordError("results of the header have expired: raise result_expires")
             body.delay(self._results(parts))
-        except (StoreFull, Refused):  # the caller repeats the end of this part
+        except StoreFull, Refused:  # the caller repeats the end of this part
             raise
         except Exception as error:
             LOG.error("Chord %r raised: %r", self._id, error)

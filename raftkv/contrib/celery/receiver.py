@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import dataclass, field
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -112,7 +112,7 @@ class Delivery:
         """The seconds until the task is due; 0 or less if it may run now."""
         with suppress(LookupError, TypeError, ValueError):
             eta = datetime.fromisoformat(self.payload["headers"]["eta"])
-            return eta.replace(tzinfo=eta.tzinfo or timezone.utc).timestamp() - time.time()  # as Celery reads it
+            return eta.replace(tzinfo=eta.tzinfo or UTC).timestamp() - time.time()  # as Celery reads it
         return 0
 
 

@@ -339,7 +339,7 @@ class StateMachine(Store):
             if entry.kind in (EntryKind.NO_OP, EntryKind.CONFIGURATION, EntryKind.SETTINGS):
                 return []
             auth_revision, session, lowest_pending, codes, operations = decode_writes(entry)
-        except (Malformed, UnicodeDecodeError):
+        except Malformed, UnicodeDecodeError:
             return [MALFORMED]
         if not self.etcd_api_enabled and has_any(codes, NEED_HISTORY):
             return [MALFORMED]

@@ -104,10 +104,10 @@ class DamagedFiles:
 
     # ---- finding damage ----------------------------------------------------------------------------------------------
 
-    def check_files(self) -> Generator[None, None, None]:
+    def check_files(self) -> Generator[None]:
         return self._check([file for file in self._stored_files() if file.path not in self._files])
 
-    def _check(self, files: list[StoredFile]) -> Generator[None, None, None]:
+    def _check(self, files: list[StoredFile]) -> Generator[None]:
         if self._lock.is_deleted():
             return  # a repair would fail and stop the member, whose memory may be the last copy of the data
         for stored in files:

@@ -70,7 +70,7 @@ class FileRemover:
         self._readers = [one for one in self._readers if not one.is_closed] + [reader]
         return reader
 
-    def remove(self) -> Generator[None, None, None]:
+    def remove(self) -> Generator[None]:
         """Delete all files, one step after each `yield`. A file that can't be deleted is left."""
         while self._paths:
             yield

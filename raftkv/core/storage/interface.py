@@ -233,7 +233,7 @@ class Damage(Protocol):
     def needed_index(self) -> int:
         """The entry that a snapshot must include to replace all damaged segments; 0 if there are none."""
 
-    def check_files(self) -> Generator[None, None, None]:
+    def check_files(self) -> Generator[None]:
         """Return a generator that reads all present files in steps, and reports the damaged ones. Any thread may run
         it. Each step takes about a millisecond, plus disk time."""
 
@@ -364,7 +364,7 @@ class LogStorage(LogStore, Protocol):
         StorageError like `persist`.
         """
 
-    def remove_leftovers(self) -> Generator[None, None, None]:
+    def remove_leftovers(self) -> Generator[None]:
         """Delete the files that newer snapshots have replaced, in steps of about a millisecond from `yield` to `yield`.
 
         Any thread may call it, but only one at a time. Raises nothing: the next start deletes what is left.

@@ -146,7 +146,7 @@ class MemoryStorage:
         self._snapshot = bytes(writer.data)
         self.commit_index = max(self.commit_index, meta.last.index)
 
-    def remove_leftovers(self) -> Generator[None, None, None]:
+    def remove_leftovers(self) -> Generator[None]:
         yield from ()
 
     def close(self) -> None:

@@ -375,7 +375,7 @@ class Storage:
         self._write_metadata(self.hard_state)
         self._file_remover.add(self.damage.release(old + old_segments))
 
-    def remove_leftovers(self) -> Generator[None, None, None]:
+    def remove_leftovers(self) -> Generator[None]:
         for _ in self._file_remover.remove():
             yield
             if self._unusable:

@@ -43,7 +43,7 @@ def refuse_superseded(directory: str, disk: Disk = OS_DISK) -> None:
     """Raise SupersededDirectory if the directory is marked. Changes nothing."""
     try:
         reason = read_file(disk, os.path.join(directory, SUPERSEDED)).decode(errors="replace") or "it gives way"
-    except (StorageError, OSError):
+    except StorageError, OSError:
         return  # there is no such file, or opening the directory will report the error
     raise SupersededDirectory(
         directory, f"is blocked since an earlier start, which reported: {' '.join(reason.split())}"

@@ -164,7 +164,7 @@ def _open_storage(directory: Path, id: int, members: dict[int, str], host: Host 
         try:
             storage = Part2Storage(file, host) if host else Storage(file)
             check_log(list(storage.saved[2]), may_be_compacted=host is not None)
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             raise StorageError(f"{file}: is damaged", "to start afresh, give each node another --data-dir") from None
         return storage
 

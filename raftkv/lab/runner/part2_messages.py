@@ -76,7 +76,7 @@ def state_from_text(text: str) -> Any:
     """Parse the `repr` of a snapshot's state, which unlike JSON keeps tuples, sets and int keys. Raises ValueError."""
     try:
         return ast.literal_eval(text)
-    except (ValueError, SyntaxError, TypeError, MemoryError, RecursionError):
+    except ValueError, SyntaxError, TypeError, MemoryError, RecursionError:
         raise ValueError(
             "a snapshot's state may hold only dicts, lists, tuples, sets, strings, ints and None"
         ) from None

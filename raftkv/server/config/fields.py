@@ -155,7 +155,7 @@ def parse(key: str, field: Field[Any], written: str) -> Any:
             value = written or field.default
     except ConfigError:
         raise
-    except (ValueError, KeyError):
+    except ValueError, KeyError:
         hint = _advice_on_commas(key, field, written) if kind == "number" else ""
         raise ConfigError(f"{key} must be {expected(field)}, not {written!r}{hint}") from None
     check(key, field, value)

@@ -48,7 +48,7 @@ def _of_containers_node(parser: Parser, probe: str) -> argparse.Namespace | None
         words = os.fsdecode((FIRST_PROCESS / "cmdline").read_bytes()).split("\0")[:-1]
         start = [os.path.basename(word) for word in words].index("raftkv-node") + 1
         arguments = parser.parse_intermixed_args([probe, *words[start:]])
-    except (OSError, ValueError, WrongUsage):
+    except OSError, ValueError, WrongUsage:
         return None
     with suppress(OSError):  # another user may not read the link
         directory = (FIRST_PROCESS / "cwd").readlink()

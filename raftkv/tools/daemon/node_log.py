@@ -10,7 +10,7 @@ import logging
 import os
 import sys
 from collections.abc import Callable, Sequence
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from functools import partial
 from typing import Final, Protocol
 
@@ -31,7 +31,7 @@ def is_journal() -> bool:
     """Whether standard error leads to systemd's journal. The variable alone may be inherited from another service."""
     try:
         stream = os.fstat(sys.stderr.fileno())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return os.environ.get("JOURNAL_STREAM") == f"{stream.st_dev}:{stream.st_ino}"
 
@@ -151,7 +151,7 @@ class JsonLog(TextLog):
         return json.dumps(self.fields(record), ensure_ascii=False)
 
     def fields(self, record: logging.LogRecord) -> dict[str, object]:
-        time = datetime.fromtimestamp(record.created, timezone.utc).isoformat(timespec="milliseconds")
+        time = datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds")
         found = {
             "time": time.replace("+00:00", "Z"),
             "level": record.levelname.lower(),

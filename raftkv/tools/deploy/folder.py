@@ -207,7 +207,7 @@ def read_description(admin: Path) -> Description:
     except json.JSONDecodeError as error:
         place = f"line {error.lineno}, column {error.colno}"
         raise Failed(f"{path}: {place}: it is not valid JSON ({error.msg}); correct that, or {_RESTORE}") from None
-    except (ValueError, TypeError, KeyError, RecursionError):
+    except ValueError, TypeError, KeyError, RecursionError:
         pass
     raise Failed(f"{path}: it is not the description of a cluster; {_RESTORE}")
 
@@ -277,7 +277,7 @@ def read_certificates(path: Path) -> list[x509.Certificate]:
     """Read the certificates of a PEM file. Returns an empty list if the file is missing or damaged."""
     try:
         return x509.load_pem_x509_certificates(read_file(path)) if path.exists() else []
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         return []
 
 
@@ -287,7 +287,7 @@ def read_revocation_lists(path: Path) -> list[x509.CertificateRevocationList]:
     blocks = re.findall(rb"-----BEGIN X509 CRL-----.*?-----END X509 CRL-----", content, re.DOTALL)
     try:
         return [*map(x509.load_pem_x509_crl, blocks)] or [x509.load_der_x509_crl(content)]
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         return []
 
 

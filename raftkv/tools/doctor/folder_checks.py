@@ -27,7 +27,7 @@ def check_folder(view: ExaminedCluster) -> Iterator[Finding]:
             problem = f"the members run cluster {running[:8]}, but the folder records cluster {recorded[:8]}"
             yield Finding.of("folder", problem, "After a recovery, run `raftkv init`, which records the new id.")
         yield from differences(description, peer_addresses(view))
-    except (OSError, ValueError, TypeError, KeyError, RecursionError):
+    except OSError, ValueError, TypeError, KeyError, RecursionError:
         problem = f"{admin / DESCRIPTION} can't be read"
         yield Finding.of("not_checked", problem, "Restore it from your copy of the folder.")
 

@@ -9,7 +9,7 @@ import logging
 import sys
 import time
 from collections.abc import Sequence
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
@@ -58,7 +58,7 @@ class EtcdLog(JsonLog):
         own = self.fields(record)
         fields = {
             "level": _LEVELS.get(record.levelname.lower(), own["level"]),
-            "ts": f"{datetime.fromtimestamp(record.created, timezone.utc):%Y-%m-%dT%H:%M:%S.%fZ}",
+            "ts": f"{datetime.fromtimestamp(record.created, UTC):%Y-%m-%dT%H:%M:%S.%fZ}",
             "caller": "/".join(Path(record.pathname).parts[-2:]) + f":{record.lineno}",
             "msg": own["message"],
             **getattr(record, "fields", {}),

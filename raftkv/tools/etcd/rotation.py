@@ -7,7 +7,7 @@ import shutil
 import threading
 import time
 from contextlib import suppress
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from io import FileIO
 from pathlib import Path
 from typing import NamedTuple
@@ -72,7 +72,7 @@ class RotatingFile:
         self._file.close()
 
     def _rotate(self, rotation: Rotation) -> None:
-        now = datetime.now(None if rotation.localtime else timezone.utc)
+        now = datetime.now(None if rotation.localtime else UTC)
         while any(self._path.parent.joinpath(self._name_at(now) + end).exists() for end in ("", ".gz")):
             now += timedelta(milliseconds=1)
         with suppress(FileNotFoundError):  # somebody has deleted the file

@@ -58,7 +58,7 @@ def decode_link(text: str) -> SharedRun:
         if not stream.eof:
             raise ActionError(_TOO_LARGE if len(data) == _MAX_BYTES else _DAMAGED)
         return _parse(json.loads(data))
-    except (ValueError, TypeError, RecursionError, zlib.error):
+    except ValueError, TypeError, RecursionError, zlib.error:
         raise ActionError(_DAMAGED) from None
 
 

@@ -109,7 +109,7 @@ class _Handler(BaseHTTPRequestHandler):
             raise _RequestRefused(HTTPStatus.NOT_FOUND, "there is only /do")
         try:
             self.server.act(json.loads(body))
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             raise _RequestRefused(HTTPStatus.BAD_REQUEST, "the action is no JSON") from None
         except ActionError as error:
             raise _RequestRefused(HTTPStatus.CONFLICT, str(error)) from None

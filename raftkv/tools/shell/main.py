@@ -328,7 +328,7 @@ def _plain_prompt(text: str) -> str:
             return input(text)
     except UnicodeDecodeError as error:  # a value may have any bytes
         return words.to_text(error.object)
-    except (KeyboardInterrupt, EOFError):
+    except KeyboardInterrupt, EOFError:
         print()
         raise
 

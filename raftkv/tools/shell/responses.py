@@ -527,7 +527,7 @@ def has_reader(out: TextIO) -> bool:
     ends = select.poll()
     try:
         ends.register(out.fileno(), select.POLLOUT)  # macOS reports nothing unless an event is asked for
-    except (OSError, ValueError):  # it has no descriptor
+    except OSError, ValueError:  # it has no descriptor
         return True
     return not any(events & (select.POLLERR | select.POLLHUP) for _, events in ends.poll(0))
 

@@ -66,7 +66,7 @@ class Browser:
         try:  # killed, it would leave processes that still write to the profile
             self.call("Browser.close")
             self._process.wait(10)
-        except (AssertionError, OSError, subprocess.TimeoutExpired):
+        except AssertionError, OSError, subprocess.TimeoutExpired:
             self._process.kill()
             self._process.wait()
         os.close(self._to_browser)

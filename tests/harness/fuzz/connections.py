@@ -92,7 +92,7 @@ def _echo(is_server: bool, pieces: list[bytes]) -> None:
                     assert len(message) <= _MAX_MESSAGE_BYTES
                     echoed[stream.id] += messages.head(len(message)) + message
                     end.send(stream, message)
-            except (messages.TooLarge, messages.Damaged):
+            except messages.TooLarge, messages.Damaged:
                 end.reset(stream, frames.CANCEL)
             if has_ended and is_server:
                 end.end(stream, headers.END_WELL, lambda: None)

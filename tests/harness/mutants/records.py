@@ -69,6 +69,6 @@ def _state(mutant: Mutant, killers: Iterable[str]) -> str:
     files = sorted({killer.partition("::")[0] for killer in killers if not killer.startswith("seed ")})
     try:
         parts = [*mutant.sources().values(), *((ROOT / file).read_text() for file in files)]
-    except (LookupError, SyntaxError, OSError):
+    except LookupError, SyntaxError, OSError:
         return ""
     return hashlib.sha256("\0".join(parts).encode()).hexdigest()

@@ -49,7 +49,7 @@ class Starter:
     def _known(self) -> Identity | None:
         try:
             return decode_identity(self._member.disk.data_files()["identity"], "identity")
-        except (KeyError, StorageError):
+        except KeyError, StorageError:
             return None
 
     def locate(self) -> Place | None:

@@ -8,7 +8,7 @@ import json
 import sys
 import threading
 import time
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from unittest.mock import patch
 
@@ -23,7 +23,7 @@ from raftkv.contrib.common import close_clients
 from raftkv.testing import RaftCluster
 
 SAMPLES = Path(__file__).resolve().parent / "samples"
-DUE = datetime(2027, 1, 2, 2, tzinfo=timezone.utc)
+DUE = datetime(2027, 1, 2, 2, tzinfo=UTC)
 """03:00 in Berlin."""
 MINUTE = timedelta(minutes=1)
 

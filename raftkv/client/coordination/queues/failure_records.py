@@ -11,7 +11,7 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Final
 
 from raftkv.client.errors import Error
@@ -100,7 +100,7 @@ def decode_record(value: bytes | None, create_revision: int) -> JobFailure | Non
         fields = json.loads(value or b"")
         if fields["revision"] == create_revision:
             return JobFailure(
-                time=datetime.fromtimestamp(fields["time"], timezone.utc),
+                time=datetime.fromtimestamp(fields["time"], UTC),
                 process=bounded(str(fields["process"]), _MAX_NAME_BYTES),
                 attempts=int(fields["attempts"]),
                 exception=bounded(str(fields["exception"]), _MAX_NAME_BYTES),

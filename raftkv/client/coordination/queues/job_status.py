@@ -1,7 +1,7 @@
 """Reads the state of single jobs from the leader."""
 
 from dataclasses import dataclass, replace
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import Final, Literal
 
 from raftkv.client.coordination.queues.failure_records import JobFailure, read_record
@@ -56,7 +56,7 @@ def _status_of(job: JobsResponse.Job) -> JobStatus:
         id=job.id.decode(errors="surrogateescape"),
         state=state,
         attempts=job.attempts,
-        due=datetime.now(timezone.utc) + timedelta(milliseconds=job.due_ms) if state == "delayed" else None,
+        due=datetime.now(UTC) + timedelta(milliseconds=job.due_ms) if state == "delayed" else None,
         holder=show_process(job.process) if state == "running" else None,
         ordering_key=job.ordering_key.decode(errors="surrogateescape") or None,
         is_blocked=job.is_blocked,

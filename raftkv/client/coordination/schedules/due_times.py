@@ -2,7 +2,7 @@
 
 import hashlib
 from contextlib import suppress
-from datetime import datetime, tzinfo
+from datetime import UTC, datetime, tzinfo
 from datetime import timezone as fixed_offset
 from itertools import takewhile
 
@@ -32,7 +32,7 @@ class DueTimes:
         """Identifies the expression and the zone, whatever their spacing and letter case."""
         self._iterate = CronSim
         try:
-            from_midnight = CronSim(f"{seconds} * * * * *", datetime(2000, 1, 1, 23, 59, 59, tzinfo=fixed_offset.utc))
+            from_midnight = CronSim(f"{seconds} * * * * *", datetime(2000, 1, 1, 23, 59, 59, tzinfo=UTC))
             self._seconds = [due.second for due in takewhile(lambda due: due.minute == 0, from_midnight)]
             self.next_after(now)
         except WrongValue:
@@ -81,7 +81,7 @@ def _zone_of(zone: str | tzinfo) -> tzinfo:
     if not isinstance(zone, str):  # a zone of pytz would give wrong offsets, since cronsim does not call `localize`
         raise WrongType(f'timezone must be a name such as "Europe/Berlin" or a ZoneInfo, not {type(zone).__name__}')
     if zone.upper() == "UTC":  # also on a system without a database of time zones
-        return fixed_offset.utc
+        return UTC
     with suppress(ZoneInfoNotFoundError, ValueError, OSError):
         return ZoneInfo(zone)
     for name in available_timezones():

@@ -85,7 +85,7 @@ class GrpcioCall:
                     self._unsent -= len(data)
                 if sent is not None:
                     self._submit(sent)
-        except (asyncio.CancelledError, grpc.aio.BaseError):  # one side has cancelled it, or the connection has ended
+        except asyncio.CancelledError, grpc.aio.BaseError:  # one side has cancelled it, or the connection has ended
             self.code = StatusCode.CANCELLED
         finally:
             reading.cancel()

@@ -59,7 +59,7 @@ def _reporting_guards() -> Iterator[None]:
     client's threads, and the caller would never see it."""
     try:
         yield
-    except (OSError, ValueError, MemoryError):
+    except OSError, ValueError, MemoryError:
         raise
     except Exception as error:
         raise Blocked(errno.EPERM, f"{BLOCKED}: {type(error).__name__}: {error}") from error
@@ -186,7 +186,7 @@ def _begin(place: SocketAddress, source: str) -> socket.socket:
             if source:
                 attempt.bind((source, 0))
             attempt.connect(address)  # not `connect_ex`, which guards do not check
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             pass  # the handshake goes on
         except BaseException:
             attempt.close()

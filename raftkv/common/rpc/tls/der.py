@@ -79,7 +79,7 @@ def is_for_servers(certificate: Fields) -> bool:
             name, *_, value = _contents(extension)
             if name == _EXTENDED_KEY_USAGE:
                 return _SERVER_AUTH in _contents(_first(value))
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         return False
     return True
 

@@ -25,5 +25,5 @@ def read_revoked(file: PemFile | None) -> frozenset[int]:
             raise ValueError("the last list is incomplete")
         lists = [*map(x509.load_pem_x509_crl, blocks)] or [x509.load_der_x509_crl(data)]
         return frozenset(entry.serial_number for each in lists for entry in each)
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         raise wrong(file, "has no complete revocation list in PEM or DER format; name another file") from None

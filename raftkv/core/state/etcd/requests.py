@@ -114,7 +114,7 @@ def execute_request(store: Store, op: ops.Request) -> Result:
         return Result(Status.DONE, store.revision, response)
     except RpcError:
         raise
-    except (MemoryError, RecursionError):
+    except MemoryError, RecursionError:
         raise  # the other members may succeed, so this one must stop before its state differs from theirs
     except Exception:
         # Every member fails in the same way, so the result can be an error. If this function raised instead, no member

@@ -149,7 +149,7 @@ class Maintenance:
                     raise
         return (yield partial(self._proposer.read, copy, caller, serializable=True))
 
-    def snapshot(self, *_: object) -> Generator[Message, None, None]:
+    def snapshot(self, *_: object) -> Generator[Message]:
         """Yield the state as a database file of etcd, in pieces, and its checksum at the end."""
         contents = self._read_locally(lambda machine: copy_at(machine, machine.revision))
         if contents is None:

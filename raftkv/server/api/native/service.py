@@ -146,6 +146,6 @@ class NativeApi:
         self._authenticator.keep_requiring(_BACKUP, call, self._authenticator.identify(_BACKUP, call), [Administer()])
         self._backup_count.admit(call)
 
-    def _back_up(self, requests: BlockingStream, _: Call) -> Generator[Message, None, None]:
+    def _back_up(self, requests: BlockingStream, _: Call) -> Generator[Message]:
         request = wire.BackupRequest.FromString(next(requests, b""))
         yield from self._backups.serve(request.will_confirm)

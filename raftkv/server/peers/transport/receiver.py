@@ -410,7 +410,7 @@ class PeerApi:
         """Forget the streams, so that their end does not start a check of their leader."""
         self.streams.clear()
 
-    def _install(self, requests: BlockingStream, call: PeerCall) -> Generator[Message, None, None]:
+    def _install(self, requests: BlockingStream, call: PeerCall) -> Generator[Message]:
         first = wire.InstallSnapshotRequest.FromString(next(requests, b""))
 
         def decode(data: bytes) -> wire.InstallSnapshotRequest:

@@ -127,7 +127,7 @@ def _check(token: str, auth: Auth, prefix: str = "") -> tuple[str, float] | None
         signature, content = data[:_SIGNATURE_BYTES], data[_SIGNATURE_BYTES:]
         made_at: float = _MADE_AT.unpack_from(content)[0]
         user = content[_MADE_AT.size :].decode()
-    except (ValueError, struct.error):
+    except ValueError, struct.error:
         return None
     if urlsafe_b64encode(data) != token.encode():
         return None  # the decoder skips invalid characters: many spellings of one token could fill `_known`

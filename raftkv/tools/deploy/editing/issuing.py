@@ -7,7 +7,7 @@ decides whether the old or the new CA signs a certificate.
 
 import os
 from collections.abc import Sequence
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
@@ -195,7 +195,7 @@ class Issuer:
             for each in self._cluster.issued:
                 if each.kind == kind and each.revoked_at:
                     issuer = each.issuer if each.issuer in cas else key_id(self._present[kind].key)
-                    revoked[issuer][int(each.serial, 16)] = datetime.fromtimestamp(each.revoked_at, timezone.utc)
+                    revoked[issuer][int(each.serial, 16)] = datetime.fromtimestamp(each.revoked_at, UTC)
             lists = [new_revocation_list(ca, revoked[id]) for id, ca in cas.items()]
             # The bytes cannot be compared, since every signature differs.
             if _contents(lists) != _contents(read_revocation_lists(self._admin / name)):

@@ -2,7 +2,7 @@
 
 import argparse
 from collections.abc import Iterator, Sequence
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from shlex import join, quote
 from typing import Final
@@ -182,7 +182,7 @@ class Report:
         yield f"All certificates are valid until {end:%Y-%m-%d}. Install them; the nodes reload them."
         yield from self._install()
         yield from self._copy_profiles()
-        if end < datetime.now(timezone.utc) + timedelta(cluster.days - 1) and not cluster.ca_step:
+        if end < datetime.now(UTC) + timedelta(cluster.days - 1) and not cluster.ca_step:
             yield f"Warning: a CA expires on that day. Replace both before then: {self._setup} --replace-cas trust"
 
     def _revoked(self, user: str) -> Iterator[str]:

@@ -54,7 +54,7 @@ def indented_like(base: str, edited: str) -> str:
 
     try:
         lines = _lines(yaml.serialize_all(yaml.compose_all(edited), width=sys.maxsize, allow_unicode=True))
-    except (yaml.YAMLError, RecursionError):
+    except yaml.YAMLError, RecursionError:
         return edited
     restored = set(lines).intersection(_lines(base)).difference(_lines(edited))
     if {line.lstrip() for line in restored}.isdisjoint(line.lstrip() for line in _lines(edited)):
@@ -84,7 +84,7 @@ def _key_paths(text: str) -> set[tuple[str, ...]]:
 
     try:
         return {path for document in yaml.compose_all(text) for path in below(document, ())}
-    except (yaml.YAMLError, RecursionError):
+    except yaml.YAMLError, RecursionError:
         return set()
 
 

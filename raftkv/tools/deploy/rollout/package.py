@@ -118,7 +118,7 @@ def _read_wheel(path: Path, name: re.Match[str], content: bytes) -> Wheel:
         with zipfile.ZipFile(io.BytesIO(content)) as archive:
             digest = content_digest(files := archive.namelist(), archive.read)
             metadata = b"".join(archive.read(each) for each in files if each.endswith(".dist-info/METADATA"))
-    except (zipfile.BadZipFile, zlib.error, EOFError, RuntimeError, ValueError):
+    except zipfile.BadZipFile, zlib.error, EOFError, RuntimeError, ValueError:
         raise WrongUsage(f"{path} is damaged; copy or build it again") from None
     requires = [project_name(each.decode()) for each in re.findall(rb"(?m)^Requires-Dist: ([\w.-]+)[^;\n]*$", metadata)]
     interpreters, abis, platforms = (each.split(".") for each in name.groups()[2:])

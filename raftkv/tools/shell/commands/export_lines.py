@@ -4,7 +4,7 @@ import json
 from base64 import b64decode, b64encode
 from collections.abc import Callable
 from contextlib import suppress
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any, BinaryIO, Final, NamedTuple
 
 from raftkv.common.protocol.operations import MAX_TTL_S
@@ -35,7 +35,7 @@ def encode_line(exported: ExportedKey) -> bytes:
     if exported.ttl is not None:
         fields["ttl"] = exported.ttl
     if exported.deadline is not None:
-        deadline = datetime.fromtimestamp(exported.deadline, timezone.utc)
+        deadline = datetime.fromtimestamp(exported.deadline, UTC)
         fields["deadline"] = deadline.isoformat(timespec="milliseconds").replace("+00:00", "Z")
     if split_key(exported.key)[1] in (JOBS, FAILED):
         fields["created"] = exported.created
@@ -66,7 +66,7 @@ def parse_lines(source: BinaryIO, progress: Callable[[int], None]) -> dict[bytes
             if line.strip():
                 exported = _key_of(json.loads(line))
                 keys[exported.key] = exported
-        except (json.JSONDecodeError, RecursionError):
+        except json.JSONDecodeError, RecursionError:
             raise _not_json(number) from None
         except ValueError as error:
             raise UsageError(f"line {number}: {error}") from None

@@ -155,6 +155,6 @@ def ask_password(question: str) -> str:
     leave_ctrl_c()
     try:
         return getpass(question)
-    except (EOFError, KeyboardInterrupt):
+    except EOFError, KeyboardInterrupt:
         print(file=sys.stderr)
         return ""

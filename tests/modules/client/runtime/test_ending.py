@@ -24,7 +24,7 @@ async def time_out_in_anyio():
 async def is_ending_after(function):
     try:
         await function()
-    except (TimeoutError, asyncio.TimeoutError):  # they differ on Python 3.10
+    except TimeoutError:  # they differ on Python 3.10
         return is_ending()
     raise AssertionError("no timeout")
 

@@ -7,7 +7,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from uuid import uuid4
 
@@ -28,7 +28,7 @@ from tests.support.long_tests import slow_test
 from tests.support.pages import write_programs
 from tests.support.processes import ROOT, Cluster, wait_until
 
-DUE = datetime(2027, 1, 5, 2, tzinfo=timezone.utc)
+DUE = datetime(2027, 1, 5, 2, tzinfo=UTC)
 """03:00 in Berlin."""
 SECOND = timedelta(seconds=1)
 HOUR = timedelta(hours=1)

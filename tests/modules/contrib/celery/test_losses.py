@@ -1,7 +1,7 @@
 """Settings of Celery with which a worker could lose a task, its retry or its successor."""
 
 import time
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 import pytest
 from celery import chord
@@ -93,7 +93,7 @@ def test_eta_without_a_time_zone_is_in_utc(app, connection, monkeypatch, request
     monkeypatch.setattr("raftkv.contrib.celery.receiver._MAX_HELD", 0)
     monkeypatch.setenv("TZ", "EST5")
     time.tzset()
-    result, got = app.tasks["total"].apply_async([[1]], eta=datetime.now(timezone.utc).replace(tzinfo=None)), []
+    result, got = app.tasks["total"].apply_async([[1]], eta=datetime.now(UTC).replace(tzinfo=None)), []
     with connection.Consumer([Queue("celery")], on_message=got.append):
         connection.drain_events(timeout=30)
     assert got[0].headers["id"] == result.id

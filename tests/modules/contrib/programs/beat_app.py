@@ -3,7 +3,7 @@
 import os
 import signal
 import time
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 from celery import signals
 from celery.schedules import BaseSchedule, schedstate
@@ -16,7 +16,7 @@ class At(BaseSchedule):
 
     def is_due(self, last_run_at):
         remaining = DUE - time.time()
-        if last_run_at >= datetime.fromtimestamp(DUE, timezone.utc):
+        if last_run_at >= datetime.fromtimestamp(DUE, UTC):
             return schedstate(False, 3600)
         return schedstate(remaining <= 0, max(remaining, 0.01))
 

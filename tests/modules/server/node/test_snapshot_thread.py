@@ -92,7 +92,7 @@ def test_jobs_are_done_in_order(bench: Bench) -> None:
 def test_old_files_are_removed_in_this_thread(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     removed: SimpleQueue[str] = SimpleQueue()
 
-    def remove() -> Generator[None, None, None]:
+    def remove() -> Generator[None]:
         for _ in range(3):
             yield
             removed.put(threading.current_thread().name)
@@ -108,7 +108,7 @@ def test_stop_ends_the_removal_of_files(bench: Bench, monkeypatch: pytest.Monkey
     """The next start removes the others."""
     begun, ended = threading.Event(), threading.Event()
 
-    def remove() -> Generator[None, None, None]:
+    def remove() -> Generator[None]:
         begun.set()
         try:
             while True:

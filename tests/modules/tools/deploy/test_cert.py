@@ -1,6 +1,6 @@
 """`raftkv cert`: a cluster works with its files, and it never damages one."""
 
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -44,7 +44,7 @@ def test_users_certificate_is_for_no_server_and_ends_with_its_ca():
     made = x509.load_pem_x509_certificate(Path("ann.pem").read_bytes())
     assert made.subject.rfc4514_string() == "CN=ann"
     assert [*made.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value] == [x509.OID_CLIENT_AUTH]
-    assert (made.not_valid_after_utc - datetime.now(timezone.utc)).days == 29
+    assert (made.not_valid_after_utc - datetime.now(UTC)).days == 29
     assert f"valid until {made.not_valid_after_utc:%Y-%m-%d}" in said
     assert {Path(name).stat().st_mode & 0o777 for name in ("ann.key", "ca.key")} == {0o600}
 

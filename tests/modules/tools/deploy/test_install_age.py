@@ -1,7 +1,7 @@
 """With install.sh, an old copy of the folder undoes no renewal, no revocation and no change of a CA."""
 
 import shutil
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 import pytest
 from cryptography import x509
@@ -16,7 +16,7 @@ CA, OTHER_CA = new_ca("ours", 100), new_ca("other", 100)
 
 
 def in_days(days):
-    return datetime.now(timezone.utc) + timedelta(days)
+    return datetime.now(UTC) + timedelta(days)
 
 
 def signed(builder, ca=CA):

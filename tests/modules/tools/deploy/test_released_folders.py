@@ -2,7 +2,7 @@
 
 import json
 import tarfile
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -29,7 +29,7 @@ def unpack(archive, form):
 
 
 def days_until(moment):
-    return round((moment - datetime.now(timezone.utc)).total_seconds() / 86400)
+    return round((moment - datetime.now(UTC)).total_seconds() / 86400)
 
 
 @pytest.fixture(params=[(each, form) for each in ARCHIVES for form in FORMS], ids=lambda p: f"{p[0].name}-{p[1]}")

@@ -4,7 +4,7 @@ import http.client
 import json
 import ssl
 import time
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 import grpc
 import pytest
@@ -37,7 +37,7 @@ def ca(tmp_path):
 
 def issue_as_go_does(ca, name, *usages, subject=None):
     """A certificate for 127.0.0.1 without key identifiers."""
-    key, now, issuer = ec.generate_private_key(ec.SECP256R1()), datetime.now(timezone.utc), ca.own.certificate.subject
+    key, now, issuer = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC), ca.own.certificate.subject
     subject = subject or x509.Name.from_rfc4514_string(f"CN={name}")
     times = now - timedelta(days=1), now + timedelta(days=1)
     builder = x509.CertificateBuilder(issuer, subject, key.public_key(), x509.random_serial_number(), *times)
@@ -53,7 +53,7 @@ def issue_as_go_does(ca, name, *usages, subject=None):
 
 def revoke(ca, *certificates, encoding=Encoding.DER):
     """The list has expired, which etcd does not mind."""
-    then = datetime.now(timezone.utc) - timedelta(days=2)
+    then = datetime.now(UTC) - timedelta(days=2)
     serials = [x509.load_pem_x509_certificate(path.read_bytes()).serial_number for path in certificates]
     entries = [x509.RevokedCertificateBuilder(serial, then).build() for serial in serials]
     builder = x509.CertificateRevocationListBuilder(ca.own.certificate.subject, then, then + timedelta(1), [], entries)

@@ -84,7 +84,7 @@ def read_database(file: SnapshotContent, settings: TermSettings, token_key: byte
             warnings.append("etcd had an alarm (`etcdctl alarm list`), which is not restored")
         auth = read_auth(database, token_key)
         quotas = read_quotas(database)
-    except (DecodeError, UnicodeDecodeError):
+    except DecodeError, UnicodeDecodeError:
         raise StorageError(f"{file.name}: not a usable database of etcd: a record can't be decoded") from None
     except ValueError as error:
         raise StorageError(f"{file.name}: not a usable database of etcd: {error}") from None

@@ -91,7 +91,7 @@ def _attached_status(access: Access, address: str) -> wire.StatusReply | None:
     try:
         data = ends.get(timeout=FIRST_TIME_S).attachment
         return wire.StatusReply.FromString(data) if data else None
-    except (Empty, DecodeError):
+    except Empty, DecodeError:
         return None
     finally:
         call.cancel()

@@ -4,7 +4,7 @@ import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from uuid import uuid4
 
 import pytest
@@ -188,7 +188,7 @@ def test_job_shows_each_state(queue):
     first, second, third = map(queue.job, "123")
     assert (first.state, first.attempts, first.ordering_key, first.is_blocked) == ("waiting", 0, "anna", False)
     assert (second.state, second.is_blocked, third.state) == ("waiting", True, "delayed")
-    assert timedelta(seconds=500) < third.due - datetime.now(timezone.utc) < timedelta(seconds=601)
+    assert timedelta(seconds=500) < third.due - datetime.now(UTC) < timedelta(seconds=601)
     with queue.take() as job:
         running = queue.job("1")
         assert (running.state, running.attempts, bool(running.holder)) == ("running", 1, True)

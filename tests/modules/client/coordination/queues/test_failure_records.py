@@ -4,7 +4,7 @@ import asyncio
 import json
 import os
 import threading
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from uuid import uuid4
 
 import pytest
@@ -48,7 +48,7 @@ def test_record_has_the_time_the_process_and_the_exception(client, name, queue):
     assert (failure.exception, failure.attempts) == ("json.decoder.JSONDecodeError", 1)
     assert failure.message.startswith("no value")
     assert failure.process.endswith(f", process {os.getpid()}")
-    assert abs(datetime.now(timezone.utc) - failure.time) < timedelta(minutes=5)
+    assert abs(datetime.now(UTC) - failure.time) < timedelta(minutes=5)
     assert 29 * 86400 < client.ttl(f"{name}/.taken/.failed/7") <= 30 * 86400
     assert dict(queue.failed) == {"7": "value"}
     assert queue.failure("other") is None

@@ -1,7 +1,7 @@
 """The due times of cron expressions, also when daylight saving time begins and ends."""
 
 import re
-from datetime import datetime, timedelta, timezone, tzinfo
+from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -190,7 +190,7 @@ def test_error_quotes_only_the_beginning_of_a_long_input(expression, zone):
 def test_expressions_of_the_guide_are_due_when_it_says():
     section = (ROOT / "docs/programming/schedules.md").read_text(encoding="utf-8").partition("### Cron expressions")[2]
     expressions = re.findall(r"^\| `(.*?)` \|", section.partition("\n#")[0], re.M)
-    tuesday = datetime(2027, 1, 5, 12, 1, tzinfo=timezone.utc).timestamp()
+    tuesday = datetime(2027, 1, 5, 12, 1, tzinfo=UTC).timestamp()
     times = [DueTimes(each, "UTC", tuesday) for each in expressions]
     assert [each.show(each.next_after(tuesday))[5:16] for each in times] == [
         *["01-05 12:15", "01-05 17:00", "01-09 08:00", "07-01 00:00", "02-01 03:00", "01-11 03:00", "01-31 03:00"],

@@ -9,7 +9,7 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from urllib.request import urlopen
 from uuid import uuid4
 
@@ -92,7 +92,7 @@ def test_run_is_shown_while_it_lasts_and_then_with_its_outcome(client, name):
     assert (found.state, found.interval, found.running_since) == ("waiting", 3600, None)
     assert (found.last_run.outcome, found.last_run.process, found.last_run.exception) == ("succeeded", ME, "")
     assert abs(found.next_due - found.last_run.began - timedelta(hours=1)) < timedelta(seconds=30)
-    assert abs(found.last_run.began - datetime.now(timezone.utc)) < timedelta(seconds=60)
+    assert abs(found.last_run.began - datetime.now(UTC)) < timedelta(seconds=60)
     if during[0] is not None and during[0].state != "unknown":  # `every` waits only a quarter of a second for the write
         assert (during[0].state, during[0].running_since) == ("running", found.last_run.began)
 
@@ -187,7 +187,7 @@ def test_frequent_schedule_holds_successes_back_but_not_a_change_or_the_last_one
     stop, runs = threading.Event(), []
 
     def function():
-        runs.append(datetime.now(timezone.utc))
+        runs.append(datetime.now(UTC))
         if len(runs) == 10:
             fail()
         if len(runs) == 11:

@@ -3,7 +3,7 @@
 import json
 import time
 import tracemalloc
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 import pytest
 
@@ -40,7 +40,7 @@ def locks(machine):
 
 
 def task(countdown):
-    eta = datetime.fromtimestamp(time.time() + countdown, timezone.utc).isoformat()
+    eta = datetime.fromtimestamp(time.time() + countdown, UTC).isoformat()
     return json.dumps({"body": "", "headers": {"eta": eta}, "properties": {"delivery_info": {}}}).encode()
 
 
