@@ -8,7 +8,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from benchmarks import ROOT
 from raftkv.tools.local.ports import ReservedPort
@@ -18,8 +18,6 @@ from tests.support.standalone import NODE, StandaloneCluster, tied_to_this_proce
 MEMBERS: Final = 3
 LIKE_ETCD: Final = {"LEASES": "off"}
 """raftkv's settings beside etcd, which confirms each read with a quorum. On loopback, the default would use a lease."""
-
-AnyCluster = TypeVar("AnyCluster", bound="Cluster")
 
 
 def spawn(command: Sequence[object], log: Path, **options: Any) -> subprocess.Popen[str]:
@@ -49,7 +47,7 @@ class Cluster(ABC):
         self._ports += [ReservedPort() for _ in range(MEMBERS)]
         return [port.address for port in self._ports[-MEMBERS:]]
 
-    def __enter__(self: AnyCluster) -> AnyCluster:
+    def __enter__[AnyCluster: Cluster](self: AnyCluster) -> AnyCluster:
         try:
             self.start()
         except BaseException:

@@ -3,13 +3,12 @@
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from raftkv import Error
 
 Call = Callable[[int], Awaitable[object]]
 """Takes the number of the caller, or of the item."""
-_Run = TypeVar("_Run")
 
 VALUE: Final = "v" * 100
 _IN_FLIGHT: Final = 1000
@@ -59,7 +58,7 @@ def ratio(first: float, second: float) -> float:
     return first / second if second else float("inf")
 
 
-def median_run(runs: Sequence[_Run], ratio_of: Callable[[_Run], float]) -> _Run:
+def median_run[Run](runs: Sequence[Run], ratio_of: Callable[[Run], float]) -> Run:
     """The run whose ratio is the median, or the lower of the two in the middle.
 
     A table shows this run whole, because the medians of the rates need not have the median's ratio."""

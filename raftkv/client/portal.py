@@ -1,13 +1,11 @@
 """Lets the blocking objects of a `Client` run the coroutines of their asyncio twins (tasks.py)."""
 
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from raftkv.client.errors import NOT_DONE
 from raftkv.client.runtime.tasks import Task, run_blocking
 from raftkv.client.store import RemoteStore
-
-T = TypeVar("T")
 
 
 class Portal:
@@ -18,7 +16,7 @@ class Portal:
         self.resumers: dict[int, Callable[[], object]] = {}
         """Functions that let mirrors with callbacks go on after a fork. They may block."""
 
-    def call(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def call[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run the coroutine on the calling thread."""
         try:
             self._check()
@@ -26,7 +24,7 @@ class Portal:
         finally:
             coroutine.close()
 
-    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run the coroutine on the background thread, which owns the watches, and wait for it. Ctrl-C cancels it."""
         task = Task(is_awaited=True)
         task.cancel = coroutine.close
@@ -39,7 +37,7 @@ class Portal:
             task.cancel()
             raise
 
-    def iterate(self, items: AsyncIterator[T]) -> Iterator[T]:
+    def iterate[T](self, items: AsyncIterator[T]) -> Iterator[T]:
         """Yield the items of an asynchronous iterator, which runs on the background thread."""
 
         async def next_one() -> T:
@@ -61,7 +59,7 @@ class Portal:
             self.store.cluster.check(NOT_DONE)
 
 
-class Blocking(Generic[T]):
+class Blocking[T]:
     """The base of a blocking class (`Lock`) that runs the methods of its asyncio twin `T` (`AsyncLock`).
     scripts/generate_blocking.py writes the methods that do nothing else."""
 

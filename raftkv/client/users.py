@@ -5,7 +5,7 @@ A change that may have been made is not sent again: if its response is lost, its
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, Literal, TypeVar, get_args
+from typing import Final, Literal, get_args
 
 from google.protobuf.message import Message
 
@@ -19,7 +19,6 @@ from raftkv.common.system.unpatched_clock import monotonic
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.etcd.auth_pb2 import Permission as PermissionMessage
 
-Response = TypeVar("Response", bound=Message)
 Rights = Literal["read", "write", "readwrite"]
 
 _SERVICE: Final = "/etcdserverpb.Auth/"
@@ -159,7 +158,9 @@ class Users:
             for role, response in found.items()
         }
 
-    def _read_each(self, method: str, requests: Mapping[str, Message], response: type[Response]) -> dict[str, Response]:
+    def _read_each[Response: Message](
+        self, method: str, requests: Mapping[str, Message], response: type[Response]
+    ) -> dict[str, Response]:
         """Read each of the listed users or roles. Those that another client has removed since are left out. Each read
         has a timeout of its own, since a list may be long."""
         found = {}
@@ -171,7 +172,7 @@ class Users:
                     raise
         return found
 
-    def _read(self, method: str, request: Message, response: type[Response]) -> Response:
+    def _read[Response: Message](self, method: str, request: Message, response: type[Response]) -> Response:
         data = self._client._administration.call_leader(_SERVICE + method, request, self._deadline(), NOT_READ)
         return response.FromString(data)
 

@@ -7,15 +7,13 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from datetime import timedelta
 from functools import lru_cache
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from raftkv import Client, Error, NotApplied, WrongValue
 from raftkv.client import internal
 from raftkv.contrib.redirection import fixture_url, redirected
 from raftkv.contrib.settings import LOG as LOG
 from raftkv.contrib.settings import Location, client_settings
-
-T = TypeVar("T")
 
 PAUSE_S: Final = 0.5
 """The pause between two attempts during an outage."""
@@ -162,7 +160,7 @@ def fitting(key: str) -> bytes:
     return data if len(data) < _LONGEST_KEY else data[: _LONGEST_KEY - 64] + hashlib.sha256(data).hexdigest().encode()
 
 
-def storable(ttl: T) -> T | int:
+def storable[T](ttl: T) -> T | int:
     """Shorten a time to live to the longest that the cluster stores. Programs for Redis write ten nines for "for ever".
     Any other value is returned as it is, for the client to check."""
     seconds = ttl.total_seconds() if isinstance(ttl, timedelta) else ttl
@@ -197,7 +195,7 @@ def note_refusal(error: BaseException) -> None:
         LOG.warning("raftkv: the worker waits until its profile is renewed, or its user gets the right: %s", error)
 
 
-def outlast_refusals(call: Callable[[], T]) -> T:
+def outlast_refusals[T](call: Callable[[], T]) -> T:
     """Repeat an idempotent call until the cluster is back and accepts it."""
     while True:
         try:
@@ -209,7 +207,7 @@ def outlast_refusals(call: Callable[[], T]) -> T:
         time.sleep(REFUSED_PAUSE_S)
 
 
-def outlast(call: Callable[[], T]) -> T:
+def outlast[T](call: Callable[[], T]) -> T:
     """Repeat an idempotent call until the cluster is back."""
     has_warned = False
     while True:

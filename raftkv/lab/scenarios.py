@@ -7,11 +7,10 @@ the details at random. They know nothing of a solution but its messages, and a s
 from collections.abc import Callable, Iterator, Sequence
 from itertools import cycle
 from random import Random
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from raftkv.lab.cluster import CRASHES, LOG, READS, Cluster, Step
 
-_T = TypeVar("_T")
 Steps = Iterator[Step]
 
 
@@ -245,10 +244,10 @@ class Scenarios:
             yield from [Step("election_timeout", id)] * self._pick((1, 12))
         yield Step("heal")
 
-    def _pick(self, choices: Sequence[_T]) -> _T:
+    def _pick[T](self, choices: Sequence[T]) -> T:
         return choices[int(self._draw() * len(choices))]
 
-    def _some(self, choices: Sequence[_T], chance: float) -> list[_T]:
+    def _some[T](self, choices: Sequence[T], chance: float) -> list[T]:
         return [each for each in choices if self._draw() < chance]
 
     def _exchange(self, step: Step, reached: Sequence[int], topic: str, limit: int | None = None) -> Steps:
@@ -372,7 +371,7 @@ def schedule(stage: int) -> Iterator[tuple[Callable[[Scenarios], Steps], int]]:
     return weighted({scenario: weights[stage - 1] for scenario, weights in _WEIGHTS.items()})
 
 
-def weighted(weights: dict[_T, int]) -> Iterator[tuple[_T, int]]:
+def weighted[T](weights: dict[T, int]) -> Iterator[tuple[T, int]]:
     sizes = {scenario: cycle(SIZES) for scenario in weights}
     for scenario, weight in cycle(weights.items()):
         for _ in range(weight):

@@ -1,15 +1,13 @@
 """Lets a thread wait for a response, for no longer than its call's deadline."""
 
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from raftkv.common.rpc.call import AnyCall
 from raftkv.common.system import timed_waits
 from raftkv.core.replica.inputs import Outcome
 
-Response = TypeVar("Response")
 
-
-class Slot(Generic[Response]):
+class Slot[Response]:
     """Passes one response to one waiting thread."""
 
     __slots__ = ("_responded", "_response")

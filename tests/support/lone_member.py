@@ -12,7 +12,6 @@ everything that the member has done, in order. Each input also returns the messa
 import random
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TypeVar
 
 from raftkv.core.raft.configuration import Change, encode_configuration
 from raftkv.core.raft.core import Raft, Ready
@@ -94,10 +93,7 @@ class Persisted:
     entries: tuple[Entry, ...]
 
 
-M = TypeVar("M", bound=Message)
-
-
-def only(kind: type[M], messages: Iterable[Message]) -> list[M]:
+def only[M: Message](kind: type[M], messages: Iterable[Message]) -> list[M]:
     """The messages of this kind."""
     return [message for message in messages if isinstance(message, kind)]
 

@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import grpc
 
@@ -29,8 +29,6 @@ from tests.support.standalone import StandaloneCluster, StandaloneNode, tied_to_
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 
-Found = TypeVar("Found")
-
 
 def cpu_seconds(pid: int) -> float:
     """The processor time that a process has used, which a busy machine does not lengthen. Needs Linux."""
@@ -38,7 +36,7 @@ def cpu_seconds(pid: int) -> float:
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
-def wait_until(condition: Callable[[], Found | None], what: str, seconds: float = 60.0) -> Found:
+def wait_until[Found](condition: Callable[[], Found | None], what: str, seconds: float = 60.0) -> Found:
     """Return the first truthy result of `condition`. AssertionError if there is none within `seconds`."""
     began = time.monotonic()
     while not (found := condition()):

@@ -11,7 +11,7 @@ import threading
 from collections.abc import Coroutine, Iterable
 from concurrent.futures import Future
 from functools import cache
-from typing import TYPE_CHECKING, Any, ClassVar, Final, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NoReturn
 
 from raftkv import AsyncClient, Client, Error, NotApplied, OutcomeUnknown
 from raftkv.client.client import ClusterMember, NodeStatus
@@ -23,7 +23,6 @@ _LONG: Final = 60.0
 """Seconds. Every call ends by itself before that."""
 
 Text = str | bytes
-Result = TypeVar("Result")
 
 
 class Futures(Client):
@@ -76,7 +75,7 @@ class Tasks(Futures):
         self.client = AsyncClient(addresses, timeout)
         self._driver, self._cluster = self.client._driver, self.client._cluster
 
-    def begin(self, call: Coroutine[Any, Any, Result]) -> Future[Result]:
+    def begin[Result](self, call: Coroutine[Any, Any, Result]) -> Future[Result]:
         return asyncio.run_coroutine_threadsafe(call, _loop())
 
     def set_async(self, key: Text, value: Text) -> Future[None]:

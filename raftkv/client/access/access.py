@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.client.access.relay import open_route
 from raftkv.client.arguments import check_type
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from raftkv.client.access.renewal import Renewal
     from raftkv.common.rpc.tls.client import ClientTls, Connector
 
-FilePath: TypeAlias = "str | os.PathLike[str]"
+type FilePath = "str | os.PathLike[str]"
 
 
 class Access:

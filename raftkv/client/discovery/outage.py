@@ -8,15 +8,13 @@ Watches and mirrors follow that cluster without their client (watches/restored.p
 
 import logging
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from raftkv.client.discovery.cluster import Cluster
 from raftkv.client.discovery.search import Backoff
 from raftkv.client.errors import Error, NotApplied
 from raftkv.client.failures import OTHER_CLUSTER, Cause
 from raftkv.client.runtime.tasks import sleep
-
-T = TypeVar("T")
 
 _LOG: Final = logging.getLogger("raftkv.client.outage")
 _TRANSIENT: Final = ("UNAVAILABLE", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED", "ABORTED", "DATA_LOSS")
@@ -38,7 +36,7 @@ class Outage:
         self._cluster = cluster
         self._is_logged = self._has_logged_restore = False
 
-    async def outlast(self, call: Callable[[], Awaitable[T]]) -> T:
+    async def outlast[T](self, call: Callable[[], Awaitable[T]]) -> T:
         """Repeat an idempotent call until it succeeds, or fails with an error that is not transient."""
         backoff = Backoff()
         while True:

@@ -2,13 +2,12 @@
 
 import json
 from collections.abc import Callable
-from typing import Any, Final, Generic, Literal, TypeVar
+from typing import Any, Final, Literal
 
 from raftkv.client.arguments import as_bytes
 from raftkv.client.errors import NOT_DONE, WrongType, WrongValue
 
-V = TypeVar("V")
-Functions = tuple[Callable[[V], str | bytes], Callable[[bytes], V]]
+type Functions[V] = tuple[Callable[[V], str | bytes], Callable[[bytes], V]]
 """A function that encodes a value, and one that decodes it."""
 Choice = Literal["json", "text"] | Functions[Any]
 
@@ -21,7 +20,7 @@ code in all readers."""
 _FOR_OTHER_VALUES: Final = "; for values that JSON lacks, pass codec=(encode, decode)"
 
 
-class Codec(Generic[V]):
+class Codec[V]:
     def __init__(self, choice: Choice) -> None:
         functions: Any = choice
         if isinstance(choice, str) and choice in _NAMED:

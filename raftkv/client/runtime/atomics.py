@@ -2,9 +2,7 @@
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Generic, TypeVar, cast
-
-T = TypeVar("T")
+from typing import Any, cast
 
 
 class Role:
@@ -47,7 +45,7 @@ class Flag(list[None]):
         self.append(None)
 
 
-class LazyAttribute(Generic[T]):
+class LazyAttribute[T]:
     """An attribute that is created at its first use, and is an ordinary one from then on. All threads get the same
     value. `functools.cached_property` takes a lock before Python 3.12, and later may give each thread its own value."""
 

@@ -21,14 +21,12 @@ So are those of `logging`, which the program shares.
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Literal, TypeVar
+from typing import Literal
 
 from raftkv.common.system.portable import release_if_held
 
-T = TypeVar("T")
 
-
-def call_locked(lock: threading.RLock, function: Callable[[], T]) -> T:
+def call_locked[T](lock: threading.RLock, function: Callable[[], T]) -> T:
     """Call the function with the lock held (rule 2)."""
     try:
         lock.acquire()

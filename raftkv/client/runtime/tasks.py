@@ -12,14 +12,12 @@ from collections.abc import Callable, Coroutine
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, Protocol, TypeVar, cast
+from typing import Any, Final, Protocol, cast
 
 from raftkv.client.errors import Error, NotApplied
 from raftkv.client.runtime.waiting import NEVER, Mailbox, call_soon
 from raftkv.common.system.portable import has_greenlets
 from raftkv.common.system.unpatched_clock import monotonic
-
-T = TypeVar("T")
 
 _LOG: Final = logging.getLogger("raftkv.client.tasks")
 
@@ -215,7 +213,7 @@ RUNNER: Final[ContextVar[Runner]] = ContextVar("raftkv_runner", default=EVENT_LO
 """Where the current coroutine runs."""
 
 
-def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
+def run_blocking[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Run the coroutine on the calling thread. It never yields, since each of its waits blocks."""
     # Set `RUNNER` in a copy of the context, so that the caller's value is restored when `context.run` returns. Unlike a
     # `finally` block, that return can't be interrupted.

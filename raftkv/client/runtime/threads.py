@@ -3,12 +3,10 @@
 import traceback
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import Any
 
 from raftkv.client.errors import NOT_DONE, NotApplied
 from raftkv.common.system.portable import start_thread
-
-T = TypeVar("T")
 
 
 def why_own_thread(otherwise: str) -> str:
@@ -23,7 +21,7 @@ def why_own_thread(otherwise: str) -> str:
     return otherwise
 
 
-def start(function: Callable[..., T], *arguments: Any) -> Future[T]:
+def start[T](function: Callable[..., T], *arguments: Any) -> Future[T]:
     """Run the function in a new thread. Raises NotApplied if the system cannot start one."""
     outcome: Future[T] = Future()
     outcome.set_running_or_notify_cancel()  # now it can't be cancelled, so the thread can always set its result
@@ -41,7 +39,7 @@ def start(function: Callable[..., T], *arguments: Any) -> Future[T]:
     return outcome
 
 
-async def in_thread(function: Callable[..., T], /, *arguments: Any, **options: Any) -> T:
+async def in_thread[T](function: Callable[..., T], /, *arguments: Any, **options: Any) -> T:
     """Like `asyncio.to_thread`, but always in a new thread. If the caller is cancelled, the function still runs to its
     end. With `to_thread`, it would occupy a thread of the event loop's pool until then. Raises NotApplied if the system
     cannot start a thread. `to_thread` would fail too, but only after queueing the function, which might run later."""

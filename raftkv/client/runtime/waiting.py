@@ -11,7 +11,7 @@ from contextlib import suppress
 from contextvars import Context
 from functools import partial
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.common.system.portable import green_library, thread_has_hub
 from raftkv.common.system.timed_waits import LockWakeup, Wakeup, wakeup
@@ -20,7 +20,6 @@ from raftkv.common.system.unpatched_clock import monotonic
 if TYPE_CHECKING:
     import asyncio  # only for types: a node that only looks for its cluster does not need asyncio
 
-T = TypeVar("T")
 
 NEVER: Final = float("inf")
 _SIGNALS_S: Final = 1.0
@@ -66,7 +65,7 @@ def callers_wakeup() -> Wakeup:
     return _GeventWakeup() if library == "gevent" else _EventletWakeup()
 
 
-class Mailbox(Generic[T]):
+class Mailbox[T]:
     """A queue from any threads to a single one."""
 
     def __init__(self) -> None:

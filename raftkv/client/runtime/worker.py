@@ -12,15 +12,13 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from raftkv.client.inheritance import forks
 from raftkv.client.runtime.atomics import Flag, Role
 from raftkv.client.runtime.waiting import NEVER, Mailbox
 from raftkv.common.system import timed_waits
 from raftkv.common.system.unpatched_clock import monotonic
-
-T = TypeVar("T")
 
 CLOSED: Final = "CANCELLED", "the client is closed"
 IDLE_TIMEOUT_S: Final = 5.0
@@ -121,7 +119,7 @@ class Worker:
         self._jobs.append(job)
         self.try_wake()
 
-    def wait(self, mailbox: Mailbox[T | None], until: float = NEVER) -> T | None:
+    def wait[T](self, mailbox: Mailbox[T | None], until: float = NEVER) -> T | None:
         """Like `mailbox.take`, but also returns None after `end`."""
         self.at_end.append(ended := partial(mailbox.put, None))
         try:

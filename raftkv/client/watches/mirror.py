@@ -8,7 +8,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Generator, ItemsView, Iterator, Mapping, ValuesView
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, TypeVar, overload
+from typing import Any, Final, overload
 
 from raftkv.client.access.fixtures import TEST_ADDRESSES
 from raftkv.client.arguments import Seconds, as_bytes, check_function, checked_max_age
@@ -22,7 +22,6 @@ from raftkv.client.watches.feed import Event, Feed
 
 _LOG: Final = logging.getLogger(__name__)
 
-T = TypeVar("T")
 OnChange = Callable[[bytes, bytes | None], object]
 """Takes a key and its value, or None if the key has been deleted."""
 _Items = dict[bytes | None, Any]
@@ -98,7 +97,7 @@ class _Copy(Mapping[bytes, bytes]):
     def get(self, key: str | bytes) -> bytes | None: ...
 
     @overload
-    def get(self, key: str | bytes, default: bytes | T) -> bytes | T: ...
+    def get[T](self, key: str | bytes, default: bytes | T) -> bytes | T: ...
 
     def get(self, key: str | bytes, default: object = None) -> object:
         value = self._current().get(as_bytes("key", key))

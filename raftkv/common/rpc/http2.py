@@ -7,7 +7,7 @@ process all events in order before it calls `receive` again.
 
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from raftkv.common.rpc import frames, messages
 from raftkv.common.rpc.frames import END_HEADERS, END_STREAM, Outgoing, ProtocolError, Sent, frame
@@ -91,8 +91,6 @@ class _Piece:
         self.sent = sent
 
 
-S = TypeVar("S", bound=Http2Stream)
-
 Event = tuple[int, Any, Any, bool]
 """An event, as (kind, stream, value, whether the peer has ended the stream):
 
@@ -105,7 +103,7 @@ Event = tuple[int, Any, Any, bool]
 ERROR: Final = -1
 
 
-class Http2(Generic[S]):
+class Http2[S: Http2Stream]:
     def __init__(
         self,
         out: Outgoing,

@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable, Generator
 from contextlib import closing
 from queue import SimpleQueue
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from google.protobuf.message import DecodeError, Message
 
@@ -23,8 +23,6 @@ from raftkv.common.rpc.errors import RpcError, no_effect
 from raftkv.common.rpc.loop import Loop
 from raftkv.common.rpc.messages import HEAD_BYTES
 from raftkv.compiling import mypyc_attr
-
-Request = TypeVar("Request", bound=Message)
 
 Run = Callable[[Callable[[], None]], None]
 """Runs a function in a worker thread."""
@@ -65,7 +63,7 @@ class Methods:
     def _tally(self, path: str, kind: str) -> Tally:
         return self.tallies.setdefault(path, Tally(kind))
 
-    def unary(
+    def unary[Request: Message](
         self,
         path: str,
         request_type: type[Request],

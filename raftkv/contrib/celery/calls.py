@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from enum import Enum, auto
 from functools import partial, wraps
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from celery import current_task
 from celery._state import _task_stack
@@ -29,8 +29,6 @@ from raftkv.contrib.common import (
     note_refusal,
     outlast,
 )
-
-T = TypeVar("T")
 
 WORK_RESERVE: Final = 1
 CONTROL_RESERVE: Final = 2
@@ -65,7 +63,7 @@ class Purpose(Enum):
     """An event, or a state like STARTED. It is skipped."""
 
 
-def call(function: Callable[..., T], *arguments: Any, **options: Any) -> T:
+def call[T](function: Callable[..., T], *arguments: Any, **options: Any) -> T:
     """Make an idempotent call. Within a worker's task it outlasts an outage, an overload, a refusal and a full
     store, since Celery would drop the task's result, its retry or the rest of its chain. Elsewhere it raises, and
     Celery's settings decide whether it is repeated."""
@@ -109,7 +107,7 @@ def _works_on_task() -> bool:
     return _runs_task() if current_task else is_worker() and _ENDS_TASK.get()
 
 
-def _call_unless_full(attempt: Callable[[], T]) -> T:
+def _call_unless_full[T](attempt: Callable[[], T]) -> T:
     try:
         return _despite_time_limit(outlast, attempt) if _works_on_task() else _once(attempt)
     except ClusterReplaced as error:  # kombu would retry a heartbeat for ever, and the worker would never stop
@@ -124,7 +122,7 @@ def _call_unless_full(attempt: Callable[[], T]) -> T:
         raise
 
 
-def _once(attempt: Callable[[], T]) -> T:
+def _once[T](attempt: Callable[[], T]) -> T:
     try:
         return attempt()
     except Error as error:
@@ -133,7 +131,7 @@ def _once(attempt: Callable[[], T]) -> T:
         raise
 
 
-def write(purpose: Purpose, attempt: Callable[[int], T]) -> T | None:
+def write[T](purpose: Purpose, attempt: Callable[[int], T]) -> T | None:
     """Make an idempotent write. `attempt` gets the level of the reserve that it may use."""
     try:
         return _call_unless_full(partial(attempt, 0))
@@ -152,14 +150,14 @@ def write(purpose: Purpose, attempt: Callable[[int], T]) -> T | None:
         raise
 
 
-def _with_reserve_if_full(attempt: Callable[[int], T], reserve: int) -> T:
+def _with_reserve_if_full[T](attempt: Callable[[int], T], reserve: int) -> T:
     try:
         return _call_unless_full(partial(attempt, 0))
     except StoreFull:
         return attempt(reserve)
 
 
-def _despite_time_limit(wait: Callable[[Callable[[], T]], T], attempt: Callable[[], T]) -> T:
+def _despite_time_limit[T](wait: Callable[[Callable[[], T]], T], attempt: Callable[[], T]) -> T:
     """Call `wait(attempt)`, and repeat it if the task's soft time limit has ended a long wait. Otherwise the limit
     would fail each task that waits for the cluster, even one whose own code has finished."""
     began = time.monotonic()
@@ -172,7 +170,7 @@ def _despite_time_limit(wait: Callable[[Callable[[], T]], T], attempt: Callable[
     return wait(attempt)
 
 
-def _wait_until_accepted(attempt: Callable[[], T]) -> T:
+def _wait_until_accepted[T](attempt: Callable[[], T]) -> T:
     pause = 0.0
     was_full = False
     while True:

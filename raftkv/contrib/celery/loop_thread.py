@@ -10,9 +10,7 @@ import socket
 import sys
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
 class LoopThread:
@@ -22,7 +20,7 @@ class LoopThread:
     def __init__(self) -> None:
         _wait(lambda done: _start_real_thread(self._serve, done))
 
-    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         tasks: list[asyncio.Task[T]] = []
 
         def begin(done: Callable[..., None]) -> None:

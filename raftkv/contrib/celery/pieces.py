@@ -5,15 +5,13 @@ The pieces are written before the pointer, under a random name, so a reader neve
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 from uuid import uuid4
 
 from raftkv import Client, Delete, Error, OutcomeUnknown, Put
 from raftkv.client.internal import POINTER, piece_keys
 from raftkv.contrib.common import storable
 from raftkv.contrib.eviction import check_pieces_fit
-
-T = TypeVar("T")
 
 _LIMIT_MIB: Final = 16
 _FRAMING_BYTES: Final = 256 << 10
@@ -24,7 +22,7 @@ MARGIN_S: Final = 60
 keys: Final = piece_keys
 
 
-def store(
+def store[T](
     client: Client, prefix: bytes, value: bytes, size: int, ttl: float | None, reserve: int, put: Callable[[bytes], T]
 ) -> T:
     """Call `put` with the value. If the nodes refuse the value as too large, store it in pieces under `prefix`, and

@@ -18,7 +18,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kombu.utils import json
 
@@ -49,8 +49,6 @@ from raftkv.contrib.common import (
 )
 from raftkv.contrib.redirection import current_test, redirected
 from raftkv.contrib.settings import client_settings
-
-T = TypeVar("T")
 
 _MAX_CONCURRENT_TAKES: Final = 32
 _SWITCH_S: Final = 1.0
@@ -187,7 +185,7 @@ class Receiver:
         batches. It grows with the last batch of acknowledgements, and is 0 if that was not recent."""
         return self._extra_prefetch if time.monotonic() < self._flushed_at + 4 * _BATCH_WINDOW_S else 0
 
-    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         return self._thread.run(coroutine)
 
     def start(self, coroutine: Coroutine[Any, Any, None]) -> Callable[[], None]:
@@ -532,7 +530,7 @@ async def _pause_if_refused(error: Error) -> bool:
     return True
 
 
-async def _retry(call: Callable[[], Coroutine[Any, Any, T]]) -> T:
+async def _retry[T](call: Callable[[], Coroutine[Any, Any, T]]) -> T:
     """Repeat an idempotent call that needs no space, while the cluster is down or overloaded."""
     while True:
         try:

@@ -17,7 +17,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import wraps
 from itertools import islice
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
@@ -28,7 +28,6 @@ from raftkv.contrib.common import LOG, SharedClient, fitting, is_outage, storabl
 from raftkv.contrib.django.cache_quota import keep_quota, prefix_of
 from raftkv.contrib.django.checks import SENTRY_HINT, SENTRY_PROBLEM, breaks_sentry
 
-Method = TypeVar("Method", bound=Callable[..., Any])
 _STEP_KEYS: Final = 500
 _TOO_LARGE: Final = "RESOURCE_EXHAUSTED", "INVALID_ARGUMENT"
 _SESSION: Final = re.compile(r"django\.contrib\.sessions\.cache(?!d_db)")
@@ -53,7 +52,9 @@ def _in_steps(items: Iterable[Any]) -> Iterator[list[Any]]:
         yield some
 
 
-def _in_outage(fallback: Callable[..., Any] = lambda *_, **__: None) -> Callable[[Method], Method]:
+def _in_outage[Method: Callable[..., Any]](
+    fallback: Callable[..., Any] = lambda *_, **__: None,
+) -> Callable[[Method], Method]:
     """With IGNORE_EXCEPTIONS, a method that can't reach the cluster returns what `fallback` does for its arguments."""
 
     def decorate(method: Method) -> Method:

@@ -10,12 +10,10 @@ that need not hold the replica's lock.
 
 import math
 from collections.abc import Callable
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from raftkv.core.raft.member import Member
 from raftkv.core.raft.tracker.confirmation import Confirmation, ReadQuorum
-
-Read = TypeVar("Read")
 
 LATE_S: Final = 0.002
 """The other voters are asked after this time plus twice the round trip."""
@@ -44,7 +42,7 @@ class _Question:
         return self.quorum.needed - len(self.confirmed_by)
 
 
-class Inquirer(Generic[Read]):
+class Inquirer[Read]:
     """The reads that wait for a confirmation. A `Read` is whatever the driver needs to go on with one.
 
     The driver passes in all that has arrived, and calls `advance` whenever `deadline()` has come.

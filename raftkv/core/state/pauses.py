@@ -3,9 +3,7 @@
 import io
 import time
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 _PIECE: Final = 1000
 
@@ -20,7 +18,7 @@ def let_others_run() -> None:
     time.sleep(0.00005)
 
 
-def in_pieces(items: list[T], pause: Callable[[], None]) -> Iterator[list[T]]:
+def in_pieces[T](items: list[T], pause: Callable[[], None]) -> Iterator[list[T]]:
     """Yield the items, a thousand at a time, and call `pause` after each piece."""
     for begin in range(0, len(items), _PIECE):
         yield items[begin : begin + _PIECE]

@@ -8,14 +8,12 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from raftkv.core.raft.types import Entry
 from raftkv.core.state.key_index import sort_keys
 from raftkv.core.state.machine import StateMachine
 from raftkv.core.state.pauses import let_others_run
-
-T = TypeVar("T")
 
 PIECE: Final = 1000
 """The number of keys that are merged in one step. Each step holds the lock for one to two milliseconds."""
@@ -35,7 +33,7 @@ _SCANS_PER_SORT: Final = 5
 
 
 class ReadLocally(Protocol):
-    def __call__(self, read: Callable[[StateMachine], T]) -> T | None:
+    def __call__[T](self, read: Callable[[StateMachine], T]) -> T | None:
         """Call a function with this member's state, under the replica's lock. Returns None if the node is stopping, or
         if the replica has not responded in time."""
 

@@ -20,7 +20,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from raftkv.common.system import machine
 from raftkv.core.storage.interface import Damaged, FileSystem, StorageError
@@ -35,8 +35,6 @@ try:
     import fcntl
 except ImportError:  # Windows and Pyodide
     fcntl = None  # type: ignore[assignment]
-
-_Result = TypeVar("_Result")
 
 
 class File(Protocol):
@@ -418,7 +416,7 @@ class OsDisk:
             raise
         return _OsLock(descriptor)
 
-    def _call(self, function: Callable[..., _Result], path: str, *arguments: int) -> _Result:
+    def _call[Result](self, function: Callable[..., Result], path: str, *arguments: int) -> Result:
         if self._directory is None:
             return function(path, *arguments)
         return self._directory.call(function, path, *arguments)

@@ -13,14 +13,12 @@ Version 1 of the format has no snapshots: its log begins with the first segment.
 import json
 from collections.abc import Callable
 from dataclasses import asdict, dataclass
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from raftkv.common.protocol.checksum import crc32c
 from raftkv.common.protocol.json_fields import MALFORMED, number, text
 from raftkv.core.raft.types import ORIGIN, HardState, LogPosition, SnapshotMeta
 from raftkv.core.storage.interface import Damaged, Identity, OtherVersion
-
-T = TypeVar("T")
 
 FORMAT_VERSION: Final = 2
 """The version that is written. Older ones can be read."""
@@ -168,7 +166,7 @@ def _checksum_line(content: bytes) -> bytes:
     return b"crc32c %08x\n" % crc32c(content)
 
 
-def _decode(kind: str, data: bytes, path: str, convert: Callable[[dict[str, Any]], T]) -> T:
+def _decode[T](kind: str, data: bytes, path: str, convert: Callable[[dict[str, Any]], T]) -> T:
     content = data[: -len(_checksum_line(b""))]
     last_line = data[-len(_checksum_line(b"")) :]
     if last_line != _checksum_line(content):

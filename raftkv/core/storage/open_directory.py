@@ -10,9 +10,6 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import PurePath
-from typing import TypeVar
-
-_Result = TypeVar("_Result")
 
 
 class OpenDirectory:
@@ -27,7 +24,7 @@ class OpenDirectory:
         self._users = 0
         """The calls in progress. The descriptor stays open for them, since another directory could get its number."""
 
-    def call(self, function: Callable[..., _Result], path: str, *arguments: int) -> _Result:
+    def call[Result](self, function: Callable[..., Result], path: str, *arguments: int) -> Result:
         """Call a function of `os` that takes a path and `dir_fd`."""
         with self._using(path) as descriptor:
             return function(self._relative(path), *arguments, dir_fd=descriptor)

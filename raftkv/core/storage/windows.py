@@ -16,11 +16,10 @@ import time
 from collections.abc import Callable, Collection
 from ctypes import c_int64, c_uint32, c_uint64, c_void_p, c_wchar_p, pointer
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 assert sys.platform == "win32"
 
-_Result = TypeVar("_Result")
 
 _BUSY_TIMEOUT_S: Final = 5.0
 _LOCK_TIMEOUT_S: Final = 1.0
@@ -215,7 +214,9 @@ def _check(has_succeeded: int, path: str | None = None) -> None:
         raise error
 
 
-def _retry(call: Callable[[], _Result], codes: Collection[int] = _BUSY, seconds: float = _BUSY_TIMEOUT_S) -> _Result:
+def _retry[Result](
+    call: Callable[[], Result], codes: Collection[int] = _BUSY, seconds: float = _BUSY_TIMEOUT_S
+) -> Result:
     """Repeat the call while it fails with one of these codes. Only the pauses count towards `seconds`, so that a
     suspended machine or a frozen clock does not change the number of attempts."""
     pause_s = 0.001

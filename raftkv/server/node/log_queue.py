@@ -9,12 +9,10 @@ import time
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from raftkv.common.system import timed_waits
 from raftkv.common.system.threads import new_thread
-
-Line = TypeVar("Line")
 
 CAPACITY: Final = 10_000
 _PUT_S: Final = 0.01
@@ -30,7 +28,7 @@ class _Gap:
     lines: int = 1
 
 
-class LogQueue(Generic[Line]):
+class LogQueue[Line]:
     """The lines that wait for one output. Its thread runs only while there are some."""
 
     def __init__(self, write: Callable[[Line], object], from_record: Callable[[logging.LogRecord], Line]) -> None:

@@ -19,12 +19,10 @@ the disk without a thread switch, which would cost 35 us.
 import threading
 from collections import deque
 from collections.abc import Callable
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final, Protocol
 
 from raftkv.common.system import timed_waits
 from raftkv.common.system.threads import new_thread
-
-Input = TypeVar("Input")
 
 _ROUND_WAIT: Final = 0.002
 """How many seconds an event loop with new inputs waits for another thread's rounds. If the loop kept reading instead,
@@ -34,7 +32,7 @@ _LONGEST_SLEEP: Final = 60.0
 """Upper limit for one wait, in seconds: the operating system rejects very long timeouts."""
 
 
-class InputProcessor(Protocol[Input]):
+class InputProcessor[Input](Protocol):
     """Processes the inputs, while the lock is held (`Rounds` in rounds.py)."""
 
     def run_round(self, inputs: list[Input], now: float, /) -> bool:
@@ -48,12 +46,12 @@ class InputProcessor(Protocol[Input]):
         """When the next round is due even without an input, in seconds of the same clock as `now`."""
 
 
-def _take_all(arrived: deque[Input]) -> list[Input]:
+def _take_all[Input](arrived: deque[Input]) -> list[Input]:
     """Empty the queue. Inputs that arrive meanwhile stay in it."""
     return [arrived.popleft() for _ in range(len(arrived))]
 
 
-class ReplicaLock(Generic[Input]):
+class ReplicaLock[Input]:
     def __init__(self, clock: Callable[[], float], fail: Callable[[BaseException], None], max_rounds: int = 4) -> None:
         """`fail` is called once, by the thread whose round raised, and has to stop the node. A thread other than the
         timer runs at most `max_rounds` rounds at a time."""

@@ -10,14 +10,12 @@ lock that another thread held at the fork would stay locked there.)
 import time
 from collections.abc import Callable, Generator
 from queue import SimpleQueue
-from typing import Final, TypeVar
+from typing import Final
 
 from raftkv.common.system import timed_waits
 from raftkv.common.system.threads import new_thread
 from raftkv.core.replica.saving import Save, SnapshotFailed, SnapshotSaved, write_snapshot
 from raftkv.core.storage.interface import LogStorage
-
-_T = TypeVar("_T")
 
 _SLEEP_RATIO: Final = 8
 """Seconds of sleep for each second of work."""
@@ -94,7 +92,7 @@ class SnapshotThread:
         save = self._unfinished
         return (save is not None and save.is_urgent) or self._storage.damage.needs_snapshot or self._must_hurry()
 
-    def _carry_out(self, steps: Generator[None, None, _T], give_up: Callable[[], None]) -> _T:
+    def _carry_out[T](self, steps: Generator[None, None, T], give_up: Callable[[], None]) -> T:
         """Run a job step by step. If the thread has to end, call `give_up`, so that the next step is the last."""
         try:
             while True:
@@ -105,5 +103,5 @@ class SnapshotThread:
                 elif not self._is_urgent():
                     self._sleep(pause_after(time.perf_counter() - began))
         except StopIteration as end:
-            result: _T = end.value
+            result: T = end.value
             return result

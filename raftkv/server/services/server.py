@@ -4,7 +4,6 @@ import math
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import TypeVar
 
 from raftkv.common.protocol.checks import ENCODING_BYTES
 from raftkv.common.protocol.operations import Operation
@@ -58,8 +57,6 @@ from raftkv.server.services.watches.limit import WatchLimit
 from raftkv.server.services.watches.responses import Encoder
 from raftkv.server.waiting import BlockingCaller
 from raftkv.wire.etcd import rpc_pb2 as rpc
-
-T = TypeVar("T")
 
 
 def _repeat(name: str, work: Callable[[], None], pause: Callable[[], bool]) -> None:
@@ -220,7 +217,7 @@ class Server:
         """Whether the leader should send this member every entry and commit index at once."""
         return self.watches.is_needed or self.proposer.wants_commits
 
-    def read_locally(self, read: Callable[[StateMachine], T]) -> T | None:
+    def read_locally[T](self, read: Callable[[StateMachine], T]) -> T | None:
         """Read this member's state, and wait for the result. Returns None if the node is stopping, or if the replica
         has not responded within a minute, for example because the disk hangs."""
         caller = BlockingCaller()

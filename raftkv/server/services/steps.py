@@ -7,17 +7,16 @@ not block, except after `in_background`.
 
 from collections.abc import Callable, Generator
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from raftkv.common.rpc.errors import RpcError
 from raftkv.server.services.auth.callers import Caller
 from raftkv.server.services.host import RunInBackground
 from raftkv.server.services.methods import Respond
 
-T = TypeVar("T")
 Step = Callable[[Respond], object]
 """Begins something, and calls its argument once with the outcome, from any thread. It may raise RpcError instead."""
-Steps = Generator[Step, Any, T]
+type Steps[T] = Generator[Step, Any, T]
 
 
 def run_steps(steps: Steps[object], respond: Callable[[Any], object] = lambda _: None, outcome: object = None) -> None:
@@ -49,7 +48,7 @@ def _begin(step: Step, go_on: Respond) -> None:
         go_on(error)
 
 
-def stepwise(method: Callable[[Any, T, Caller], Steps[object]]) -> Callable[[Any, T, Caller, Respond], None]:
+def stepwise[T](method: Callable[[Any, T, Caller], Steps[object]]) -> Callable[[Any, T, Caller, Respond], None]:
     """Turn a generator that returns the response into a `Method`."""
     return lambda self, request, caller, respond: run_steps(method(self, request, caller), respond)
 

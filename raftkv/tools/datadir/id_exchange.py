@@ -12,14 +12,12 @@ import socket
 import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from raftkv.common.protocol.addresses import is_loopback
 from raftkv.common.rpc.sockets.connecting import system_host
 from raftkv.common.rpc.sockets.listening import bind_everywhere, show_host
 from raftkv.tools.console.program import Failed
-
-T = TypeVar("T")
 
 EXCHANGE_TIMEOUT_S: Final = 900
 """How long the commands wait for each other."""
@@ -70,7 +68,7 @@ def hand_out(listener: socket.socket, cluster_id: bytes, bump: int, members: Col
     return sorted(waiting.values())
 
 
-def fetch(address: str, member: int, use: Callable[[bytes, int], T]) -> T:
+def fetch[T](address: str, member: int, use: Callable[[bytes, int], T]) -> T:
     """Get the id and the bump from the command that listens at `address`, and return what `use` makes of them. If that
     raises, the other command goes on waiting for this member. Raises Failed."""
     deadline = time.monotonic() + EXCHANGE_TIMEOUT_S

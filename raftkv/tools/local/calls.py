@@ -1,7 +1,6 @@
 """Calls an RPC of one node, and waits for the response."""
 
 from queue import Empty, SimpleQueue
-from typing import TypeVar
 
 from google.protobuf.message import Message
 
@@ -11,14 +10,12 @@ from raftkv.common.system import timed_waits
 from raftkv.tools.local.process import NodeProcess
 from raftkv.wire.raft_pb2 import StatusReply, StatusRequest
 
-Reply = TypeVar("Reply", bound=Message)
-
 
 class NoResponse(Exception):
     """The call has failed. The text is the reason."""
 
 
-def call(
+def call[Reply: Message](
     address: str, method: str, request: Message, reply: type[Reply], seconds: float, access: Access = PLAIN
 ) -> Reply:
     """Call a method and return its first reply. Raises NoResponse if the call fails, or takes longer than `seconds`."""
@@ -46,7 +43,7 @@ class LocalMember(NodeProcess):
     access = PLAIN
     """The TLS certificates and the user with which `call` calls the node."""
 
-    def call(self, method: str, request: Message, reply: type[Reply], seconds: float = 5.0) -> Reply:
+    def call[Reply: Message](self, method: str, request: Message, reply: type[Reply], seconds: float = 5.0) -> Reply:
         """Call a method of the node. Raises NoResponse."""
         return call(self.address, method, request, reply, seconds, self.access)
 

@@ -8,7 +8,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from raftkv.common.system.unpatched_clock import monotonic
 
@@ -21,15 +21,13 @@ SIGKILL: Final[int] = getattr(signal, "SIGKILL", 9)
 SIGCONT: Final[int] = getattr(signal, "SIGCONT", 18)
 SIGSTOP: Final[int] = getattr(signal, "SIGSTOP", 19)
 
-Found = TypeVar("Found")
-
 
 def pause(waited: float) -> None:
     """Sleep between two polls of a condition. The pause grows, since most polls call nodes and cost them CPU time."""
     time.sleep(min(0.005 + waited / 8, 0.05))
 
 
-def wait_until(condition: Callable[[], Found | None], what: str, seconds: float) -> Found:
+def wait_until[Found](condition: Callable[[], Found | None], what: str, seconds: float) -> Found:
     """Call `condition` until its result is true, and return the result. Raises TimeoutError after `seconds`."""
     began = monotonic()
     while not (found := condition()):

@@ -9,7 +9,7 @@ from concurrent.futures import Future, wait
 from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final, TextIO, TypeVar
+from typing import Any, Final, TextIO
 
 from raftkv.client import arguments as client_arguments
 from raftkv.client.client import Client, Error, NodeStatus, NotApplied, OutcomeUnknown
@@ -29,8 +29,6 @@ from raftkv.tools.shell.commands.programs import STOP_SIGNALS, Held, caught, int
 from raftkv.tools.shell.lab_cluster import LabCluster, find_lab
 from raftkv.tools.shell.responses import ExitStatus, JsonPrinter, TextPrinter, Value, has_reader, notify
 from raftkv.tools.shell.top.live import ObservedCluster
-
-T = TypeVar("T")
 
 _SLOW_S: Final = 1.0
 """How long a call may take before the terminal shows why it waits, and how often that text is updated."""
@@ -169,7 +167,7 @@ class Shell:
         if effect and not confirm(effect):
             raise NotApplied("not confirmed; nothing was done", "CANCELLED")
 
-    def call(
+    def call[T](
         self,
         function: Callable[..., T],
         *arguments: Any,

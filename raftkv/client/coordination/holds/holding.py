@@ -10,7 +10,7 @@ import math
 import threading
 from collections.abc import Coroutine
 from types import SimpleNamespace
-from typing import Any, TypeVar
+from typing import Any
 
 from raftkv.client.arguments import Seconds, as_bytes, checked_wait
 from raftkv.client.coordination.holds.leases import INHERITED, LeaseRenewer, OnLost
@@ -244,19 +244,14 @@ async def closing(ticket: Ticket, last_step: Coroutine[Any, Any, object]) -> Non
         raise
 
 
-T = TypeVar("T")
-R = TypeVar("R", bound=AsyncReleasing)
-H = TypeVar("H", bound=AsyncHolding)
-
-
-class Releasing(Blocking[R]):
+class Releasing[R: AsyncReleasing](Blocking[R]):
     """The base of the blocking objects that are released at the end of a `with` block.
 
     An interrupt may come before the twin's coroutine has begun, or after it has ended. So these methods count the
     thread's holds first, and after an exception restore the number that the program expects.
     """
 
-    def _acquiring(self, acquire: Coroutine[Any, Any, T]) -> T:
+    def _acquiring[T](self, acquire: Coroutine[Any, Any, T]) -> T:
         holds = self._twin._holds()
         try:
             return self._portal.call(acquire)
@@ -275,7 +270,7 @@ class Releasing(Blocking[R]):
                 raise
 
 
-class Holding(Releasing[H]):
+class Holding[H: AsyncHolding](Releasing[H]):
     """The base of locks and elections for threads."""
 
     lost = LazyAttribute[threading.Event](lambda self: self._twin.lost)

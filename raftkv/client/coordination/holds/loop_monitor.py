@@ -1,18 +1,16 @@
 """Measures from the background thread for how long an event loop has not run a callback."""
 
 import asyncio
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from raftkv.client.runtime.atomics import Flag
 from raftkv.client.runtime.waiting import call_soon
-
-T = TypeVar("T")
 
 _LONGEST_INTERVAL_S: Final = 0.5
 """The most time between two checks that counts as a stall. A longer gap is a pause of the whole process."""
 
 
-class LoopMonitor(Generic[T]):
+class LoopMonitor[T]:
     def __init__(self, loop: asyncio.AbstractEventLoop, at: float) -> None:
         self.leases: dict[T, None] = {}
         """The leases that are renewed only while this loop runs."""

@@ -9,7 +9,7 @@ Two rules keep prefetching from harming other workers and other jobs:
 """
 
 from collections import deque
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from raftkv.client.arguments import check_type
 from raftkv.client.coordination.holds.leases import LeaseRenewer
@@ -17,7 +17,6 @@ from raftkv.client.coordination.queues.jobs import AsyncJob
 from raftkv.client.errors import WrongValue
 from raftkv.client.runtime.clock import now
 
-J = TypeVar("J", bound=AsyncJob[Any])
 MAX_PREFETCH: Final = 1000
 """Each job has its own lease, and the number of a cluster's leases is limited."""
 _BATCH_S: Final = 0.02
@@ -34,7 +33,7 @@ def checked_prefetch(prefetch: int, max_attempts: int) -> int:
     return 1 if max_attempts == 1 else prefetch  # a killed worker would use up the only attempt of jobs that never ran
 
 
-class Batch(Generic[J]):
+class Batch[J: AsyncJob[Any]]:
     """The loop and the background thread share `waiting` and `finished`. The one that removes a job settles it."""
 
     def __init__(self, renewer: LeaseRenewer) -> None:
@@ -101,7 +100,7 @@ class Batch(Generic[J]):
             job.give_back()  # which acknowledges a finished job
 
 
-def _pop(jobs: deque[J]) -> J | None:
+def _pop[J: AsyncJob[Any]](jobs: deque[J]) -> J | None:
     """Remove and return the first job, while another thread may do the same.
 
     A generator would not do: if its consumer leaves early, an interrupt during its finalization is swallowed."""

@@ -5,12 +5,11 @@ A call of `release` or `fail` without `await` has no effect, although the job wa
 """
 
 from collections.abc import Coroutine
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from raftkv.client.arguments import Seconds
 from raftkv.client.coordination.queues.jobs import AckJob, AsyncJob
 
-V = TypeVar("V")
 _NOT_AWAITED: Final = "the call of `{0}` has had no effect: with asyncio, write `await job.{0}()`"
 _HAS_FAILED: Final = (
     "the call of `{0}` has failed, so the job stays in its queue. To finish it anyway, call `job.ack()`"
@@ -21,7 +20,7 @@ _NOT_ACKED: Final = (
 )
 
 
-class CheckedJob(AsyncJob[V]):
+class CheckedJob[V](AsyncJob[V]):
     """A job whose `release` and `fail` are plain functions, which run even if nothing awaits their coroutines."""
 
     _settling_call = ""

@@ -1,7 +1,7 @@
 """The methods `take` and `work`, for one queue (queue.py) and for several at once (`client.queue_group`)."""
 
 from collections.abc import Callable, Iterable
-from typing import Any, Generic, TypeVar, overload
+from typing import Any, overload
 
 from raftkv.client.arguments import Seconds, checked_name
 from raftkv.client.coordination.holds.leases import OnLost
@@ -13,9 +13,6 @@ from raftkv.client.errors import WrongType, WrongValue
 from raftkv.client.portal import Blocking
 from raftkv.common.protocol.queue_keys import MAX_GROUP
 
-V = TypeVar("V")
-A = TypeVar("A", bound="AsyncConsumer[Any]")
-
 
 def checked_names(names: Iterable[str | bytes]) -> list[bytes]:
     if isinstance(names, str | bytes) or not isinstance(names, Iterable):
@@ -26,7 +23,7 @@ def checked_names(names: Iterable[str | bytes]) -> list[bytes]:
     return checked
 
 
-class AsyncConsumer(Generic[V]):
+class AsyncConsumer[V]:
     """`Consumer` for the tasks of an event loop."""
 
     def __init__(self, jobs: Jobs[V]) -> None:
@@ -71,14 +68,14 @@ class AsyncConsumer(Generic[V]):
         await WorkLoop(self._jobs, stop, through_outages, prefetch).run(handler)
 
 
-class AsyncQueueGroup(AsyncConsumer[V]):
+class AsyncQueueGroup[V](AsyncConsumer[V]):
     """`QueueGroup` for the tasks of an event loop."""
 
     def __repr__(self) -> str:
         return f"<AsyncQueueGroup {self._jobs.names!r}>"
 
 
-class Consumer(Blocking[A], Generic[A, V]):
+class Consumer[A: AsyncConsumer[Any], V](Blocking[A]):
     """The methods that a queue and a group of queues share."""
 
     @overload
@@ -155,5 +152,5 @@ class Consumer(Blocking[A], Generic[A, V]):
         WorkLoop(self._twin._jobs, stop, through_outages, prefetch).run_blocking(handler, self._portal)
 
 
-class QueueGroup(Consumer[AsyncQueueGroup[V], V]):
+class QueueGroup[V](Consumer[AsyncQueueGroup[V], V]):
     """Several queues that one worker serves. `take` and `work` are as for a `Queue`, with the jobs of all of them."""

@@ -8,7 +8,7 @@ import os
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from raftkv.client.arguments import Seconds, as_bytes, check_type, checked_ttl
 from raftkv.client.coordination.holds.leases import LeaseRenewer
@@ -31,7 +31,6 @@ from raftkv.common.system.unpatched_clock import monotonic
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.raft_pb2 import QueuesResponse
 
-V = TypeVar("V")
 _MAX_ID_BYTES: Final = 1024
 _PUT, _, _, _NO_DELAY = encode_arguments(ops.PutJob(b"", b"", 0, b""))
 """Most jobs have no options, so these parts of their operation are encoded only once."""
@@ -92,7 +91,7 @@ def job_put(
     return ops.PutJob(name, value, delay, id)
 
 
-class AsyncQueue(AsyncConsumer[V]):
+class AsyncQueue[V](AsyncConsumer[V]):
     """`Queue` for the tasks of an event loop."""
 
     def __init__(self, renewer: LeaseRenewer, name: bytes, codec: Choice, ttl: int, max_attempts: int | None) -> None:
@@ -234,7 +233,7 @@ class AsyncQueue(AsyncConsumer[V]):
         return await read_record(self._store, self._jobs.name, _id_bytes(id))
 
 
-class _AsyncFailedJobs(AsyncView[V]):
+class _AsyncFailedJobs[V](AsyncView[V]):
     def __init__(self, jobs: Jobs[V]) -> None:
         is_own = partial(is_failed_job, jobs.name)
         super().__init__(jobs.renewer.store.client, jobs.name + FAILED, jobs.tolerant_codec, is_own)
@@ -255,7 +254,7 @@ class _AsyncFailedJobs(AsyncView[V]):
         await discard_failed(self._client._store, self._name)
 
 
-class _FailedJobs(View[V]):
+class _FailedJobs[V](View[V]):
     def __init__(self, queue: Queue[V]) -> None:
         self._portal = queue._portal
         self._queue = queue._twin
@@ -281,7 +280,7 @@ class _FailedJobs(View[V]):
         self._portal.call(discard_failed(self._queue._store, self._queue._jobs.name))
 
 
-class Queue(Consumer[AsyncQueue[V], V]):
+class Queue[V](Consumer[AsyncQueue[V], V]):
     """A queue that delivers jobs to any number of workers, oldest first. No job is lost, but a job may run more than
     once."""
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 import grpc
 
@@ -28,8 +28,6 @@ from raftkv.common.rpc.tls.server import ClientAccess, ServerTls
 from raftkv.common.system import timed_waits
 from raftkv.common.system.sockets import limit_unsent
 
-T = TypeVar("T")
-
 _UNTIL_CLOSE_S: Final = 3600.0
 """The grace period that `go_away` gives grpcio. It is long enough to last until `close` cuts it short."""
 _CLOSE_TIMEOUT_S: Final = 0.25
@@ -38,7 +36,7 @@ _events: asyncio.AbstractEventLoop | None = None
 _events_lock: Final = threading.Lock()
 
 
-def _submit(work: Coroutine[Any, Any, T]) -> Future[T]:
+def _submit[T](work: Coroutine[Any, Any, T]) -> Future[T]:
     """Run a coroutine in grpcio's thread. All servers share it: grpcio logs errors if several event loops use it."""
     global _events
     with _events_lock:

@@ -7,7 +7,7 @@ import ssl
 import threading
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from raftkv.common.rpc.tls.der import Fields, is_self_issued, issuer_of, parse_pem, subject_of
 from raftkv.common.system.text_file import read_limited
@@ -159,12 +159,11 @@ class Pem(NamedTuple):
     certificate: bytes | None
 
 
-T = TypeVar("T")
 Note = Callable[[int, str], None]
 """Gets a level of `logging`, and a line for the log."""
 
 
-class Reloading(Generic[T]):
+class Reloading[T]:
     """SSL contexts that are created again when their files change. Open connections keep the old ones. If the new files
     can't be used, for example because only one of them is written yet, the old contexts stay in use."""
 

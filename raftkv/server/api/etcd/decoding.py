@@ -1,6 +1,6 @@
 """Decodes the requests of etcd's API, unless they are too large."""
 
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from google.protobuf.empty_pb2 import Empty
 from google.protobuf.message import DecodeError, Message
@@ -13,14 +13,12 @@ from raftkv.server.services.admission.limits import ServiceLimits, invalid
 from raftkv.server.services.failures import too_large_message
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
-Request = TypeVar("Request", bound=Message)
-
 _DEEPEST: Final = 49
 """How many levels of transactions may be inside the outermost one. protobuf decodes at most 100 levels of nested
 messages, and every transaction, the outermost one too, needs two: for its operations, and for their requests."""
 
 
-def limited(request_type: type[Request], limits: ServiceLimits) -> type[Request]:
+def limited[Request: Message](request_type: type[Request], limits: ServiceLimits) -> type[Request]:
     """Return a stand-in for the type of a request. Its `FromString` raises RpcError if the request is too large."""
     return cast("type[Request]", _LimitedType(request_type, limits))
 

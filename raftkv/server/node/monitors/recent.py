@@ -7,12 +7,10 @@ themselves stay cumulative, since Prometheus computes its own windows.
 import math
 from collections import deque
 from collections.abc import Callable, Mapping
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from raftkv.core.storage.durations import Durations
 from raftkv.server.api.http.exposition import histogram, values
-
-_T = TypeVar("_T")
 
 LATEST_S: Final = 10.0
 """The window that shows a sudden change. A disk that has become slow completes so few syncs that the fast ones of the
@@ -27,19 +25,19 @@ Histograms = Mapping[str, Mapping[str, Durations]]
 """A metric's name -> its labels -> the durations."""
 
 
-class _Ring(Generic[_T]):
+class _Ring[T]:
     """Samples that cover `span_s` seconds in a fixed number of steps."""
 
     def __init__(self, span_s: float) -> None:
         self._step_s = span_s / _STEPS
-        self._samples: deque[tuple[float, _T]] = deque(maxlen=_STEPS + 2)
+        self._samples: deque[tuple[float, T]] = deque(maxlen=_STEPS + 2)
         self.due_at = -math.inf
 
-    def add(self, now: float, sample: _T) -> None:
+    def add(self, now: float, sample: T) -> None:
         self.due_at = now + self._step_s
         self._samples.append((now, sample))
 
-    def at(self, time: float) -> _T | None:
+    def at(self, time: float) -> T | None:
         """Return the last sample up to this time; None if the node had not started yet."""
         return next((sample for taken_at, sample in reversed(self._samples.copy()) if taken_at <= time), None)
 

@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Callable, Generator, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, Literal, Protocol, TypeVar
+from typing import Any, Final, Literal, Protocol
 
 from google.protobuf.message import Message
 
@@ -48,7 +48,6 @@ from raftkv.server.peers.transport.probe import identify, seems_stopped
 from raftkv.server.waiting import BlockingCaller, Slot, time_to_wait
 from raftkv.wire import raft_pb2 as wire
 
-Decoded = TypeVar("Decoded")
 Settle = Callable[[AnyCall, type[Message], BaseException], None]
 Introduce = Callable[[wire.Introduction], wire.Introduction]
 Purpose = Literal["entries", "heartbeats", "snapshots"]
@@ -319,7 +318,9 @@ class PeerCalls:
         finally:
             self._waiting.pop(number, None)
 
-    def _admit(self, request: Any, call: PeerCall, decode: Callable[[Any, int, int], Decoded]) -> tuple[int, Decoded]:
+    def _admit[Decoded](
+        self, request: Any, call: PeerCall, decode: Callable[[Any, int, int], Decoded]
+    ) -> tuple[int, Decoded]:
         """Check the sender and the recipient of a request, and decode it with a new number."""
         self._require_member(call)
         number = next(self._numbers)

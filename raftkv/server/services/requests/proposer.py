@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from raftkv.common.protocol.operations import Operation, encode_operations
 from raftkv.common.protocol.protobuf import field_head
@@ -43,8 +43,6 @@ from raftkv.wire.etcd.rpc_pb2 import ResponseHeader
 
 log = logging.getLogger("raftkv")
 
-T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
 Done = Callable[[Any], None]
 """Takes the outcome of a read or a write, or an RpcError. Called once, from any thread, and must not wait."""
 PendingWrite = tuple[Operation, int, int]
@@ -62,8 +60,8 @@ _REVISION: Final[int] = ResponseHeader.REVISION_FIELD_NUMBER << 3
 _ASK_AGAIN: Final = object()
 
 
-class Shortcut(Protocol[T_co]):
-    def __call__(self, keys: Sequence[bytes], *, confirmed_in: int = 0) -> T_co | None:
+class Shortcut[T](Protocol):
+    def __call__(self, keys: Sequence[bytes], *, confirmed_in: int = 0) -> T | None:
         """Read as in `Host.read_without_lock`. Returns None if this is not possible now."""
 
 
@@ -151,7 +149,7 @@ class Proposer:
         """Queue an entry for the next round, which `run_round` begins. For the arguments see `Write`."""
         self.host.enqueue(Write(proposal, waiter, takes_large_jobs, stream))
 
-    def linearize(
+    def linearize[T](
         self,
         read: Callable[[StateMachine], Any],
         wait: Callable[[], ReplicaCaller],
@@ -214,7 +212,7 @@ class Proposer:
         `waiting` gets None once it is applied, or an RpcError."""
         self.propose(proposal, _AnyMemberWaiter(self, [self._begin(done) for done in waiting], term=term))
 
-    def read_as_leader(self, read: Callable[[StateMachine], T], done: Done, deadlines: Sequence[int] = ()) -> None:
+    def read_as_leader[T](self, read: Callable[[StateMachine], T], done: Done, deadlines: Sequence[int] = ()) -> None:
         """Like `read`, but only if this member is the leader. Otherwise `done` gets LEADER_CHANGED."""
         self.linearize(partial(_guarded, read, False), partial(self._wait, done), (), deadlines)
 
@@ -253,7 +251,7 @@ class Proposer:
         else:
             self._forward(collected)
 
-    def read(
+    def read[T](
         self,
         read: Callable[[StateMachine], T],
         caller: Caller | None,
@@ -278,7 +276,7 @@ class Proposer:
         if result is not None:
             done(result)
 
-    def read_after(self, index: int, read: Callable[[StateMachine], T], done: Done) -> None:
+    def read_after[T](self, index: int, read: Callable[[StateMachine], T], done: Done) -> None:
         """Read this member's own state once it has applied the entry at `index`. `done` is called before the state
         changes again."""
         self.host.enqueue(LocalQuery(partial(_guarded, read, False), self._wait(done), index))
@@ -444,7 +442,7 @@ def in_batches(writes: list[PendingWrite], max_bytes: int, max_operations: int) 
     return batches
 
 
-def _guarded(read: Callable[[StateMachine], T], is_unchecked: bool, machine: StateMachine) -> T | RpcError:
+def _guarded[T](read: Callable[[StateMachine], T], is_unchecked: bool, machine: StateMachine) -> T | RpcError:
     """Call `read`, and return errors instead of raising them. An exception under the replica's lock would stop the
     node, and the client would repeat its request at the next node, which would stop too."""
     if is_unchecked and machine.auth.enabled:

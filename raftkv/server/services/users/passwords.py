@@ -17,7 +17,7 @@ from base64 import b64decode
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from raftkv.common.rpc.errors import RpcError
 from raftkv.common.system import timed_waits
@@ -30,7 +30,6 @@ if not falls_back("bcrypt"):
 
 log = logging.getLogger("raftkv")
 
-T = TypeVar("T")
 
 _MAX_WAITING: Final = 100
 _MAX_CACHED_USERS: Final = 10_000
@@ -125,7 +124,7 @@ class Passwords:
             done(TOO_MANY_REQUESTS)
         return is_admitted
 
-    def _submit(self, work: Callable[[], T], done: Callable[[T | RpcError], None]) -> None:
+    def _submit[T](self, work: Callable[[], T], done: Callable[[T | RpcError], None]) -> None:
         def run() -> None:
             outcome: T | RpcError = INTERNAL
             try:

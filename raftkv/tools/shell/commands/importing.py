@@ -12,7 +12,7 @@ import time
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from raftkv.client.arguments import as_bytes, checked_ttl, range_of_prefix
 from raftkv.client.client import Client
@@ -83,9 +83,6 @@ class _JobPut(NamedTuple):
     """The job's own key comes first."""
 
 
-_Item = TypeVar("_Item", ExportedKey, _Job)
-
-
 class Import:
     """One run of IMPORT."""
 
@@ -137,7 +134,7 @@ class Import:
                 self._overwrite(puts)
             self._show_progress()
 
-    def _batches_in_order(self, items: Iterable[_Item]) -> Iterator[list[_Item]]:
+    def _batches_in_order[Item: (ExportedKey, _Job)](self, items: Iterable[Item]) -> Iterator[list[Item]]:
         """Like `_batches`, but yield single items where space is short. A store that refuses one write of a batch may
         still accept a later, smaller one, which would then come first."""
         for batch in _batches(items):
@@ -290,8 +287,8 @@ def _free_bytes(client: Client, keys: list[bytes]) -> float:
     return min([in_store, *(quota.max_bytes - quota.size for quota in quotas)])
 
 
-def _batches(items: Iterable[_Item]) -> Iterator[list[_Item]]:
-    batch: list[_Item] = []
+def _batches[Item: (ExportedKey, _Job)](items: Iterable[Item]) -> Iterator[list[Item]]:
+    batch: list[Item] = []
     size = 0
     for item in items:
         size += len(item.key) + len(item.value)

@@ -7,7 +7,7 @@ The position of a word decides whether it is a keyword, so keys and values may b
 
 from collections import deque
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from raftkv.client.client import Client
 from raftkv.client.keys.entries import Entry
@@ -15,8 +15,6 @@ from raftkv.client.keys.transactions import Absent, Condition, Delete, Equals, E
 from raftkv.tools.console.words import UsageError, shown, to_text
 from raftkv.tools.shell.commands.options import number
 from raftkv.tools.shell.responses import Results
-
-T = TypeVar("T")
 
 Words = deque[bytes]
 
@@ -50,7 +48,7 @@ def _takes(rest: Words, keyword: bytes) -> bool:
     return is_next
 
 
-def _list_of(read: Callable[[Words], T | None], kinds: str, rest: Words) -> list[T]:
+def _list_of[T](read: Callable[[Words], T | None], kinds: str, rest: Words) -> list[T]:
     """Parse a list whose items are separated by AND."""
     parts = list[T]()
     while True:

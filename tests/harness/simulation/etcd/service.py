@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from raftkv.common.protocol.versions import STATE_VERSION
 from raftkv.common.rpc import StatusCode
@@ -46,7 +46,6 @@ if TYPE_CHECKING:
     from tests.harness.simulation.member import Member
     from tests.harness.simulation.plan import Plan
 
-T = TypeVar("T")
 
 LOOK_S = 0.5
 """Between two looks at the leases."""
@@ -113,7 +112,7 @@ def serve_etcd(
 class _Server(Server):
     """Reaches other members, and reads its own, without threads."""
 
-    def read_locally(self, read: Callable[[StateMachine], T]) -> T | None:
+    def read_locally[T](self, read: Callable[[StateMachine], T]) -> T | None:
         return read(self.host.state)
 
     def _connect(self, address, received, ended):

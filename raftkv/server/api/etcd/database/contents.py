@@ -11,7 +11,7 @@ import time
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain, groupby
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from raftkv.common.protocol.checksum import crc32c
 from raftkv.common.protocol.revisions import to_etcd
@@ -31,8 +31,6 @@ _REVISION: Final = struct.Struct(">Q1sQ")
 _DELETION: Final = b"t"
 _STEP_S: Final = 0.001
 _PAUSE_S: Final = 0.0001
-
-T = TypeVar("T")
 
 
 class DatabaseContents(NamedTuple):
@@ -90,7 +88,7 @@ def changes_in(contents: DatabaseContents, has_overwritten: bool = False) -> Ite
                 yield _encode(to_etcd(revision), place, change)
 
 
-def _with_pauses(items: Iterable[T]) -> Iterator[T]:
+def _with_pauses[T](items: Iterable[T]) -> Iterator[T]:
     """Let other threads run every millisecond. A write needs the interpreter's lock several times, and would wait for
     5 ms each time."""
     until = time.perf_counter() + _STEP_S

@@ -6,7 +6,7 @@ from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
 from queue import Empty, SimpleQueue
-from typing import Final, TypeVar
+from typing import Final
 
 from google.protobuf.message import DecodeError
 
@@ -32,8 +32,6 @@ REPAIR_S: Final = 5.0
 """How long a damaged node looks for the leader. The others may have been started together with it."""
 _DISTANT_CALLS: Final = 10
 """If the members are distant, a second attempt gets additional time for this many calls to the slowest one."""
-
-Found = TypeVar("Found")
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,7 +95,7 @@ def _attached_status(access: Access, address: str) -> wire.StatusReply | None:
         call.cancel()
 
 
-def _with_retries(cluster: Cluster, ask: Callable[[float], Found]) -> Found:
+def _with_retries[Found](cluster: Cluster, ask: Callable[[float], Found]) -> Found:
     """Call `ask` with the deadline of the cluster's timeout. If that was too short for the members' distance, call it
     again with more time. Raises NotApplied."""
     try:
