@@ -59,7 +59,7 @@ def blocking_client(client: str, source: str) -> str:
     client = with_operations(client, source)
     imports = [ast.unparse(node) for node in ast.parse(source).body if isinstance(node, ast.Import | ast.ImportFrom)]
     imports += [without_async(each) for each in imports if "raftkv" in each]  # ruff removes the unused ones
-    return client.replace("from __future__ import annotations", "\n".join(imports), 1)
+    return client.replace("\nimport ", "\n".join(["", *imports, "import "]), 1)
 
 
 def return_blocking_object(method: Function, twin: str, lines: list[str]) -> None:

@@ -34,7 +34,8 @@ def signature(function: ast.FunctionDef | ast.AsyncFunctionDef, module: str) -> 
     for node in ast.walk(function.args):
         if isinstance(node, ast.arg):
             node.annotation = None
-        elif isinstance(node, ast.Name) and node.id.isupper():  # a reader can't look up a constant
+    for node in ast.walk(function.args):
+        if isinstance(node, ast.Name) and node.id.isupper():  # a reader can't look up a constant
             value = getattr(sys.modules[module], node.id)
             node.id = repr(value) if isinstance(value, int | float | str) else "..."
     return "(" + re.sub(r"^(self|cls)\b(, )?", "", ast.unparse(function.args)) + ")"

@@ -107,7 +107,7 @@ class _Watch:
 
     def is_unchanged(self) -> bool:
         parts = gc.get_referents(*self._objects)
-        is_same = len(parts) == len(self._parts) and all(map(operator.is_, parts, self._parts))
+        is_same = len(parts) == len(self._parts) and all(map(operator.is_, parts, self._parts, strict=True))
         return is_same and not self._has_hidden_state
 
 

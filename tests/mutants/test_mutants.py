@@ -135,7 +135,7 @@ def test_a_mutant_that_no_test_notices_survives(worker) -> None:
 
 @slow_test
 def test_tests_that_cannot_run_kill_no_mutant(worker) -> None:
-    breaks_the_import = Patch("core/raft/tracker/lease.py", "", "from __future__ import", "from nowhere import")
+    breaks_the_import = Patch("core/raft/tracker/lease.py", "", "from collections.abc import", "from nowhere import")
     verdict = worker(judge, replace(HARMLESS, patches=(breaks_the_import,)))
     assert not verdict.killers
     assert "pytest ended with status" in verdict.outcome

@@ -29,7 +29,7 @@ TEXT_NAMES = {".gitignore", "LICENSE", "SHA256SUMS", "run"}
 LINES_MAX = 1000
 
 PURE_MODULES = {
-    *("__future__", "abc", "bisect", "collections", "contextlib", "dataclasses", "enum", "functools", "heapq"),
+    *("abc", "bisect", "collections", "contextlib", "dataclasses", "enum", "functools", "heapq"),
     *("itertools", "math", "operator", "random", "re", "types", "typing"),
 }
 IMPURE_BUILTINS = {"open", "print", "input", "exec", "eval", "compile", "breakpoint", "__import__", "hash", "id"}

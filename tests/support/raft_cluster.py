@@ -251,7 +251,7 @@ class Cluster:
 
     def propose(self, id: int, *proposals: Proposal) -> Response:
         responses = [Response() for _ in proposals]
-        self.run_round(self.members[id], list(map(Write, proposals, responses)))
+        self.run_round(self.members[id], list(map(Write, proposals, responses, strict=True)))
         return responses[-1]
 
     def change(self, id: int, change: Change) -> Response:

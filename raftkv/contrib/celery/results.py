@@ -79,7 +79,7 @@ class Backend(KeyValueStoreBackend):
         values = []
         for start in range(0, len(keys), _READ_AT_ONCE):
             values += call(self.client.get_many, [self.prefix + key for key in keys[start : start + _READ_AT_ONCE]])
-        return [*map(self._whole, keys, values)]
+        return [*map(self._whole, keys, values, strict=True)]
 
     def _whole(self, key: bytes, value: bytes | None) -> bytes | None:
         """Return the value, joined from its pieces if `value` is a pointer. If pieces are missing, read the key again,

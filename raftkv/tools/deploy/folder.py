@@ -233,9 +233,9 @@ def _is_valid(cluster: Description) -> bool:
 
 
 def _has_type(value: object, annotation: object) -> bool:
-    if annotation == "tuple[str, ...]":
+    if annotation == tuple[str, ...]:
         return isinstance(value, tuple) and all(isinstance(each, str) for each in value)
-    return annotation not in ("int", "str", "bool") or type(value).__name__ == annotation
+    return annotation not in (int, str, bool) or type(value) is annotation
 
 
 def write_description(admin: Path, description: Description) -> None:

@@ -12,6 +12,7 @@ import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, closing, nullcontext, suppress
 from functools import partial
+from itertools import pairwise
 from subprocess import DEVNULL
 from typing import Final, TextIO
 
@@ -91,7 +92,7 @@ def main(argv: Sequence[str] | None = None) -> int:
                     _report_stop(program, _count_commands(lines))
                 if shell.status and (hint := syntax_advice(argv)):
                     print(f"{program}: {hint}", file=sys.stderr)
-                elif shell.status and any(map(_lacks_quotes, arguments.commands, arguments.commands[1:])):
+                elif shell.status and any(_lacks_quotes(*pair) for pair in pairwise(arguments.commands)):
                     print(
                         f"{program}: after -c, put each whole command in quotes: -c {quote('GET key')}", file=sys.stderr
                     )

@@ -22,12 +22,12 @@ import threading
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
-from enum import Enum
+from enum import StrEnum
 from pathlib import Path
 from typing import Any, Final
 
 
-class Kind(str, Enum):
+class Kind(StrEnum):
     """What an operation does; the name of the client's command."""
 
     GET = "get"
@@ -38,7 +38,7 @@ class Kind(str, Enum):
     TRANSACTION = "txn"
 
 
-class Outcome(str, Enum):
+class Outcome(StrEnum):
     OK = "ok"
     NOT_APPLIED = "not_applied"
     UNKNOWN = "unknown"

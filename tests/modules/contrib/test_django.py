@@ -373,7 +373,7 @@ def test_worker_runs_tasks_of_all_queues_and_records_their_results(jobs, worker,
     assert late.enqueued_at < run_after <= late.started_at <= late.finished_at
     assert jobs.double.get_result(late.id).task.queue_name == "mails"
     kinds = [finished(each).errors[0].exception_class for each in failures]
-    assert all(map(issubclass, kinds, [SystemExit, TypeError, ZeroDivisionError]))
+    assert all(map(issubclass, kinds, [SystemExit, TypeError, ZeroDivisionError], strict=True))
     assert jobs.double.get_result(never.id).status == "READY"
     assert [bool(client.ttl(f"{prefix}results/{each.id}")) for each in (late, never)] == [True, False]
     log = running.output()

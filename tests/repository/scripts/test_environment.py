@@ -5,6 +5,7 @@ import re
 import shutil
 import subprocess
 import sys
+import tomllib
 
 import pytest
 from packaging.requirements import Requirement
@@ -13,11 +14,6 @@ from packaging.utils import canonicalize_name
 from tests.support.copies import ROOT
 from tests.support.long_tests import slow_test
 from tests.support.processes import run
-
-if sys.version_info >= (3, 11):
-    import tomllib
-else:
-    import tomli as tomllib
 
 PIP = """
 import os, sys
