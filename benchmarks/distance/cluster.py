@@ -22,8 +22,7 @@ _POLL_S: Final = 0.005
 
 def raftkv_etcd(package: Path) -> list[object]:
     """The command `raftkv-etcd` of the raftkv in this directory."""
-    group = "tools" if (package / "raftkv/tools").is_dir() else "cli"  # up to 1.10.0
-    main = f"from raftkv.{group}.etcd.main import main; sys.exit(main())"
+    main = "from raftkv.tools.etcd.main import main; sys.exit(main())"
     return [sys.executable, "-c", f"import sys; sys.path.insert(0, {str(package)!r}); {main}"]
 
 

@@ -23,7 +23,7 @@ from benchmarks.command import run_command
 from benchmarks.everyday.load import fill
 from benchmarks.sizes.harness import three_nodes
 from raftkv import AsyncClient
-from tests.support.releases import LAST_RELEASE, copy_for, program_of
+from tests.support.releases import LAST_RELEASE, program_of
 
 _PLAIN: Final = "plain"
 _RELEASED: Final = "plain, in the last release"
@@ -53,7 +53,7 @@ def _measure_machines(situations: dict[str, Situation], rounds: int) -> None:
 
         def start(source: Path, situation: Situation) -> subprocess.Popen[str]:
             program = Path(__file__).with_name("machine.py")
-            command = [sys.executable, program if source == ROOT else copy_for(source, program), *map(str, situation)]
+            command = [sys.executable, program, *map(str, situation)]
             environment = {**os.environ, "PYTHONPATH": str(source), "PYTHONHASHSEED": "0"}
             pipe = subprocess.PIPE
             return stack.enter_context(subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True, env=environment))

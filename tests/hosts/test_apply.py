@@ -150,7 +150,7 @@ def test_steps_of_the_manual_upgrade_the_last_release_and_refuse_the_way_back(cl
         follow(cluster, commands("upgrading.md", "Upgrade member by member"))
         assert are_new(cluster) == {True}
         processes = cluster.processes()
-        assert "1.10.0" in apply(cluster, f"--package {release(LAST_RELEASE).wheel}", status=1)
+        assert "2.0.0" in apply(cluster, f"--package {release(LAST_RELEASE).wheel}", status=1)
         assert cluster.processes() == processes
 
 

@@ -73,7 +73,7 @@ def test_installation_and_upgrade_through_a_bastion_with_a_sudo_password_and_a_l
     on_bastion = " ".join(cluster.network.command("on", 9, "/opt/raftkv/bin/python", "/mnt/share/writing.py"))
     with Writer(cluster.network, "/mnt/share/shop", on_bastion):
         said = run(f"{install} --yes")
-        assert "raftkv 1.10.0 -> " in said
+        assert "raftkv 2.0.0 -> " in said
         assert "(upgrade)" in said
     run("raftkv setup cluster --replace-cas trust --ssh")
     configure_sshd(bastion, "AllowTcpForwarding no")

@@ -1,7 +1,8 @@
 """Reads the definitions of a checkout as syntax trees, without comments, docstrings and annotations.
 
 A definition is a function, an assignment, a row of a table, or a class's head with the order of its fields. Its place
-is its file and its name, such as `state/store.py: Store.put` or `state/operations.py: EFFECTS[Code.SET]`.
+is its file and its name, such as `core/state/store.py: Store.put` or `core/state/operations.py: EFFECTS[Code.SET]`.
+Type parameters count as annotations. So do type variables and type aliases, unless code uses them.
 """
 
 import ast
@@ -11,6 +12,7 @@ from collections import defaultdict
 from functools import cache
 
 FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
+_TYPE_VARIABLES = ("TypeVar", "TypeVarTuple", "ParamSpec")
 
 
 class _WithoutNotes(ast.NodeTransformer):
@@ -27,7 +29,11 @@ class _WithoutNotes(ast.NodeTransformer):
 
     def visit_FunctionDef(self, node):
         node.returns = None
+        node.type_params = []
         return self.generic_visit(node)
+
+    def visit_AsyncFunctionDef(self, node):
+        return self.visit_FunctionDef(node)
 
     def visit_AnnAssign(self, node):
         return node.value and ast.copy_location(ast.Assign([node.target], self.visit(node.value)), node)
@@ -43,6 +49,13 @@ def _assignments(statement):
                 yield f"{ast.unparse(target)}[{ast.unparse(key)}]", value
         case ast.Assign([target], value):
             yield ast.unparse(target), value
+        case ast.TypeAlias(ast.Name(name)):
+            yield name, statement
+
+
+def _without_type_arguments(bases):
+    plain = [base.value if isinstance(base, ast.Subscript) else base for base in bases]
+    return [base for base in plain if ast.unparse(base) != "Generic"]
 
 
 def _definitions(body, prefix=""):
@@ -50,18 +63,36 @@ def _definitions(body, prefix=""):
         if isinstance(statement, ast.ClassDef):
             fields = [ast.Expr(each.target) for each in statement.body if isinstance(each, ast.AnnAssign)]
             yield from _definitions(statement.body, f"{prefix}{statement.name}.")
+            statement.type_params = []
+            statement.bases = _without_type_arguments(statement.bases)
             has_fields = statement.decorator_list or "NamedTuple" in map(ast.unparse, statement.bases)
             statement.body = fields if has_fields else []
             yield prefix + statement.name, statement
-        elif isinstance(statement, ast.Import | ast.ImportFrom) or _is_for_type_checker(statement):
+        elif _is_about_imports(statement):
             continue
         elif statement := _WithoutNotes().visit(statement):
             named = [(statement.name, statement)] if isinstance(statement, FUNCTIONS) else [*_assignments(statement)]
             yield from ((prefix + name, tree) for name, tree in named or [("(other statements)", statement)])
 
 
-def _is_for_type_checker(statement):
-    return isinstance(statement, ast.If) and ast.unparse(statement.test) == "TYPE_CHECKING" and not statement.orelse
+def _is_about_imports(statement):
+    match statement:
+        case ast.If(ast.Name("TYPE_CHECKING"), _, []) | ast.Assign([ast.Name("__lazy_modules__")]):
+            return True
+    return isinstance(statement, ast.Import | ast.ImportFrom)
+
+
+def _declared_types(source):
+    """Yield the names of a module's type variables and type aliases."""
+    for statement in ast.parse(source).body:
+        match statement:
+            case ast.TypeAlias(ast.Name(name)):
+                yield name
+            case ast.Assign([ast.Name(name)], ast.Call(ast.Name(kind))) if kind in _TYPE_VARIABLES:
+                yield name
+            case ast.Assign([ast.Name(name)], ast.Subscript() | ast.BinOp(op=ast.BitOr())):
+                if re.match("_?[A-Z][a-z]", name):
+                    yield name
 
 
 @cache
@@ -100,20 +131,20 @@ def _plain_fields(node):
 
 @cache
 def _imports_from_protocol(source):
-    """Return a file and a name for each name that the module imports from `protocol/`. For a whole module, the name
-    is None."""
+    """Return a file and a name for each name that the module imports from `common/protocol/`. For a whole
+    module, the name is None."""
     imports = {}
     for node in ast.walk(ast.parse(source)):
-        if isinstance(node, ast.ImportFrom) and f"{node.module}.".startswith("raftkv.protocol."):
-            module = node.module.removeprefix("raftkv.protocol").lstrip(".")
+        if isinstance(node, ast.ImportFrom) and f"{node.module}.".startswith("raftkv.common.protocol."):
+            module = node.module.removeprefix("raftkv.common.protocol").lstrip(".")
             for each in node.names:
-                file = f"protocol/{module or each.name}.py"
+                file = f"common/protocol/{module or each.name}.py"
                 imports[each.asname or each.name] = file, each.name if module else None
     return imports
 
 
 def state_machine_in(sources):
-    """Return the definitions of `state/`, and those of `protocol/` that they use, directly or through others.
+    """Return the definitions of `core/state/`, and those of `common/protocol/` that they use, also indirectly.
 
     A class counts with all its methods, and a table with all its rows.
     """
@@ -122,7 +153,11 @@ def state_machine_in(sources):
         for name in definitions_in(text):
             for outer in re.split(r"[.\[]", name)[0].strip("()").split(", "):
                 parts[file, outer].append(name)
-    pending = [(file, outer) for file, outer in parts if file.startswith("state/")]
+    own = {file: text for file, text in sources.items() if file.startswith("core/state/")}
+    codes = [code for code in definitions_of(own).values() if not code.startswith((*_TYPE_VARIABLES, "type "))]
+    used = {*re.findall(r"\w+", " ".join(codes))}
+    unused_types = {(file, name) for file, text in own.items() for name in _declared_types(text) if name not in used}
+    pending = [(file, outer) for file, outer in parts if file in own and (file, outer) not in unused_types]
     found = {}
     while pending:
         file, outer = pending.pop()

@@ -7,12 +7,9 @@ import pytest
 
 from tests.support.releases import LAST_RELEASE, ROOT, program_of, sources_of
 
-HARMLESS = {
-    "protocol/versions.py: OLDEST_PEER_VERSION": "only decides which version a leader proposes without reports",
-    "protocol/versions.py: LEARNERS_VERSION": "only decided whether a leader proposes a learner",
-}
+HARMLESS = {}
 """The constants that differ from the last release's, each with the reason why no result and no replicated state depends
-on that, such as `"state/sorting.py: PIECE": "only divides the work"`. Empty it when `LAST_RELEASE` changes."""
+on that, such as `"core/state/sorting.py: PIECE": "only divides the work"`. Empty it when `LAST_RELEASE` changes."""
 
 
 def assignments_in(source):
@@ -37,11 +34,11 @@ def constants_in(source):
 
 
 def constants_of(project):
-    """Return the constants of `state/`, and of the modules of `protocol/` from which it imports names."""
+    """Return the constants of `core/state/`, and of the modules of `common/protocol/` from which it imports names."""
     files = sources_of(project)
-    sources = {file: text for file, text in files.items() if file.startswith("state/")}
-    for module in re.findall(r"from raftkv\.protocol\.(\w+) import", "".join(sources.values())):
-        sources[f"protocol/{module}.py"] = files[f"protocol/{module}.py"]
+    sources = {file: text for file, text in files.items() if file.startswith("core/state/")}
+    for module in re.findall(r"from raftkv\.common\.protocol\.(\w+) import", "".join(sources.values())):
+        sources[f"common/protocol/{module}.py"] = files[f"common/protocol/{module}.py"]
     return {f"{file}: {name}": value for file, text in sources.items() for name, value in constants_in(text).items()}
 
 
@@ -57,8 +54,8 @@ def changes(then, now):
 
 def test_state_machine_has_the_constants_of_the_last_release(tmp_path):
     then = constants_of(program_of(LAST_RELEASE, tmp_path).parent)
-    assert then["state/deadlines/wall_settings.py: STEP_MS"] == "60000"
-    assert "protocol/queue_keys.py: MAX_PRIORITY" in then
+    assert then["core/state/deadlines/wall_settings.py: STEP_MS"] == "60000"
+    assert "common/protocol/queue_keys.py: MAX_PRIORITY" in then
     changed = changes(then, constants_of(ROOT))
     unexplained = [f"{place}: {change}" for place, change in changed.items() if place not in HARMLESS]
     advice = (

@@ -30,7 +30,7 @@ def test_commands_tag_each_release_that_was_made_without_a_tag():
         pytest.skip("this checkout lacks the releases' commits")
     tags = dict(re.findall(r"(?m)^git tag v(\S+) (\w+)$", (ROOT / "docs/maintaining/releasing.md").read_text()))
     versions = re.findall(r"(?m)^(?:##|\|) (\d+\.\d+\.\d+)", (ROOT / "CHANGELOG.md").read_text())
-    assert [*reversed(tags)] == versions[versions.index("1.10.0") :]
+    assert [*reversed(tags)] == versions[versions.index("2.0.0") :]
     assert tags == RELEASES
     for version, commit in tags.items():
         assert run(["git", "grep", f'^__version__ = "{version}"', commit, "--", "raftkv"], ROOT, 120).status == 0

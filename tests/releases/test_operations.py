@@ -23,7 +23,7 @@ from tests.modules.core.state import test_quotas
 from tests.modules.core.state.coordination.test_rows import draw_operation
 from tests.releases import released_machine
 from tests.support.long_tests import quick_test, slow_variants
-from tests.support.releases import FROZEN_MACHINES, copy_for, program_of
+from tests.support.releases import FROZEN_MACHINES, program_of
 from tests.support.request_machine import SETTINGS
 from tests.support.workers import Workplace
 
@@ -67,13 +67,23 @@ def random_log(version, limit):
         yield proposal.kind, proposal.payload.hex()
 
 
+def released_machine_in(release):
+    """Copy released_machine.py into an unpacked release, with imports that work there. Returns the copy."""
+    source = Path(released_machine.__file__).read_text("utf-8")
+    if not (release / "raftkv/core").exists():  # the machines up to version 10
+        source = source.replace("raftkv.core.", "raftkv.").replace("raftkv.common.", "raftkv.")
+    copy = release / "released_machine.py"
+    copy.write_text(source, "utf-8")
+    return copy
+
+
 @slow_variants
 @pytest.mark.parametrize("limit", [0, 2500])
 @pytest.mark.parametrize("version", sorted(FROZEN_MACHINES, reverse=True))
 def test_release_has_this_table_and_the_same_effects(version, limit, tmp_path):
     entries = [*random_log(version, limit)]
     release = program_of(FROZEN_MACHINES[version], tmp_path).parent
-    command = [sys.executable, copy_for(release, released_machine.__file__)]
+    command = [sys.executable, released_machine_in(release)]
     released = json.loads(subprocess.check_output(command, input=json.dumps(entries).encode()))
     assert released["table"] == {name: row for name, row in RELEASED.items() if row[1] <= version}
     for entry, now, then in zip(entries, released_machine.outcomes(entries), released["outcomes"], strict=True):

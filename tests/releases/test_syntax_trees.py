@@ -13,43 +13,10 @@ from tests.releases.definitions import checksum, definitions_of, state_machine_i
 from tests.releases.test_constants import constants_of
 from tests.support.releases import LAST_RELEASE, ROOT, program_of, sources_of
 
-HARMLESS = {
-    "state/etcd/transactions.py: _holds 03b3c4c7": "the bytes that it leaves out decide no comparison",
-    "state/etcd/responses.py: RangeReader.read 2a7f8100": "only decides whether the response is sent",
-    "state/text_commands.py: parse_text b4136cf9": "four words are too many for each command, as more were",
-    "state/key_index.py: KeyIndex.__slots__ 85ac18d2": "adds a count that only decides when keys are sorted",
-    "state/key_index.py: KeyIndex.__init__ 92be5b5d": "sets that count",
-    "state/key_index.py: KeyIndex.merge ac5afc7a": "resets that count",
-    "state/key_index.py: KeyIndex.replace 7bbfb846": "resets that count",
-    "state/key_index.py: KeyIndex._prepare 127b0fc5": "may bring more than the range up to date",
-    "state/coordination/job_index.py: JobIndex.__init__ e998a60e": "no order or pause before version 11",
-    "state/coordination/job_index.py: JobIndex.free e259f6e8": "no order or pause before version 11",
-    "state/coordination/job_index.py: JobIndex.most_urgent 929941af": "no order or pause before version 11",
-    "state/coordination/job_index.py: JobIndex.update ff69bc23": "no order or pause before version 11",
-    "state/coordination/job_index.py: JobIndex._update_job 80286f89": "no order or pause before version 11",
-    "state/coordination/job_index.py: JobIndex._if_free b90ce2e8": "no order or pause before version 11",
-    "state/coordination/queues.py: _encode_job 5f7775dd": "no order or pause before version 11",
-    "state/coordination/queues.py: _put 77145af7": "differs only with an ordering key, of version 11",
-    "state/coordination/locks.py: lock_shared c1b35493": "refuses only from LOCK_KINDS_VERSION on",
-    "state/coordination/locks.py: lock 3483ed52": "refuses only from LOCK_KINDS_VERSION on",
-    "state/coordination/queue_table.py: QueueIndex.free b5169e98": "no order or pause before version 11",
-    "state/coordination/queue_table.py: QueueIndex a622ee8e": "no order or pause before version 11",
-    "state/coordination/queue_table.py: _pack 804e19cb": "no order or pause before version 11",
-    "state/store.py: Store.restore_keys c3fdaa74": "enables orders and pauses from ORDER_VERSION on",
-    "state/machine.py: StateMachine.apply 8bb49228": "there are orphans only from ORDER_VERSION on",
-    "state/machine.py: StateMachine.restore 2089eff3": "enables orders and pauses from ORDER_VERSION on",
-    "state/machine.py: StateMachine._adopt_settings 4b41d619": "enables orders and pauses from ORDER_VERSION on",
-    "state/machine.py: StateMachine._delete_overdue 237b6437": "there are orphans only from ORDER_VERSION on",
-    "state/operations.py: execute_operations 59c7c288": "there are orphans only from ORDER_VERSION on",
-    "state/entries.py: _GROUPED 59568d01": "an operation of version 11",
-    "protocol/operations.py: OPERATIONS[Code.PUT_ORDERED_JOB] 9d395da7": "an operation of version 11",
-    "protocol/operations.py: OPERATIONS[Code.PAUSE_QUEUE] 762d1a12": "an operation of version 11",
-    "state/operations.py: EFFECTS[Code.PUT_ORDERED_JOB] 6f903f0e": "an operation of version 11",
-    "state/operations.py: EFFECTS[Code.PAUSE_QUEUE] 854f7a16": "an operation of version 11",
-}
+HARMLESS = {}
 """The definitions that differ from the last release's, each with one line on why no replica can diverge, such as
-`"state/sorting.py: is_unsorted 1a2b3c4d": "only decides when the keys are sorted"`. The test prints the key. It ends
-with a checksum, so that a reason does not cover later changes. Empty this when `LAST_RELEASE` changes."""
+`"core/state/sorting.py: is_unsorted 1a2b3c4d": "only decides when the keys are sorted"`. The test prints the key. It
+ends with a checksum, so that a reason does not cover later changes. Empty this when `LAST_RELEASE` changes."""
 
 
 class Difference(NamedTuple):
@@ -59,7 +26,7 @@ class Difference(NamedTuple):
 
 
 def of_state_machine(sources):
-    return {file: text for file, text in sources.items() if file.startswith(("state/", "protocol/"))}
+    return {file: text for file, text in sources.items() if file.startswith(("core/state/", "common/protocol/"))}
 
 
 def name_of(place):
@@ -121,7 +88,7 @@ def test_state_machine_has_the_code_of_the_last_release(tmp_path):
     release = program_of(LAST_RELEASE, tmp_path).parent
     released = sources_of(release)
     compared = state_machine_in(of_state_machine(released))
-    assert {"state/store.py: Store.put", "protocol/spared_keys.py: is_spared"} <= compared.keys()
+    assert {"core/state/store.py: Store.put", "common/protocol/spared_keys.py: is_spared"} <= compared.keys()
     changed = differences(released, sources_of(ROOT))
     for place in constants_of(release):  # test_constants.py has their reasons
         changed.pop(place, None)
@@ -136,8 +103,8 @@ def test_state_machine_has_the_code_of_the_last_release(tmp_path):
 
 
 RELEASE = {
-    "state/a.py": '''
-from raftkv.protocol import b as keys
+    "core/state/a.py": '''
+from raftkv.common.protocol import b as keys
 class Store(NamedTuple):
     first: int
     second: int = 0
@@ -149,8 +116,12 @@ class Other:
     def reap(self): return 1
 EFFECTS = {1: Store.fits}
 ''',
-    "protocol/b.py": "from raftkv.protocol.c import ends\ndef is_job(key): return ends(key)\ndef unused(): return 1",
-    "protocol/c.py": "MARK = '/tick'\ndef ends(key): return key.endswith(MARK)",
+    "common/protocol/b.py": """
+from raftkv.common.protocol.c import ends
+def is_job(key): return ends(key)
+def unused(): return 1
+""",
+    "common/protocol/c.py": "MARK = '/tick'\ndef ends(key): return key.endswith(MARK)",
 }
 
 
@@ -165,19 +136,19 @@ EFFECTS = {1: Store.fits}
         ("class Other:", "class Other:\n    size: int", None),
         ("unused(): return 1", "unused(): return 2", None),
         ("{1: Store.fits}", "{1: Store.fits}\ndef new(): return 1", None),
-        ("{1: Store.fits}", "{1: Store.fits, 2: Other.reap}", "state/a.py: EFFECTS[2]"),
-        ("from raftkv.protocol.c import ends", "def ends(key): return True", "protocol/b.py: ends"),
-        ("size < limit", "size <= limit", "state/a.py: Store.fits"),
-        ("    def fits", "    @cache\n    def fits", "state/a.py: Store.fits"),
-        ("first: int\n    second: int = 0", "second: int = 0\n    first: int", "state/a.py: Store"),
-        ("second: int = 0", "second: int = 1", "state/a.py: Store.second"),
-        ("class Other:", "    def reap(self): return 2\nclass Other:", "state/a.py: Store.reap"),
-        ("class Other:", "    def __bool__(self): return False\nclass Other:", "state/a.py: Store.__bool__"),
-        ("def reap", "def renamed", "state/a.py: Other.reap"),
-        ("1: Store.fits", "1: Other.reap", "state/a.py: EFFECTS[1]"),
-        ("return ends(key)", "return not ends(key)", "protocol/b.py: is_job"),
-        ("endswith", "startswith", "protocol/c.py: ends"),
-        ("/tick", "/tock", "protocol/c.py: MARK"),
+        ("{1: Store.fits}", "{1: Store.fits, 2: Other.reap}", "core/state/a.py: EFFECTS[2]"),
+        ("from raftkv.common.protocol.c import ends", "def ends(key): return True", "common/protocol/b.py: ends"),
+        ("size < limit", "size <= limit", "core/state/a.py: Store.fits"),
+        ("    def fits", "    @cache\n    def fits", "core/state/a.py: Store.fits"),
+        ("first: int\n    second: int = 0", "second: int = 0\n    first: int", "core/state/a.py: Store"),
+        ("second: int = 0", "second: int = 1", "core/state/a.py: Store.second"),
+        ("class Other:", "    def reap(self): return 2\nclass Other:", "core/state/a.py: Store.reap"),
+        ("class Other:", "    def __bool__(self): return False\nclass Other:", "core/state/a.py: Store.__bool__"),
+        ("def reap", "def renamed", "core/state/a.py: Other.reap"),
+        ("1: Store.fits", "1: Other.reap", "core/state/a.py: EFFECTS[1]"),
+        ("return ends(key)", "return not ends(key)", "common/protocol/b.py: is_job"),
+        ("endswith", "startswith", "common/protocol/c.py: ends"),
+        ("/tick", "/tock", "common/protocol/c.py: MARK"),
     ],
 )
 def test_only_a_change_to_code_that_the_state_machine_uses_is_reported(old, new, reported):
@@ -186,23 +157,57 @@ def test_only_a_change_to_code_that_the_state_machine_uses_is_reported(old, new,
     assert [*differences(RELEASE, present)] == ([reported] if reported else [])
 
 
+TYPED = """
+T = TypeVar("T")
+Pair = tuple[int, int]
+Number = int | float
+LIMIT = SIZES[0]
+class Box(Base[T], Generic[T]):
+    def first(self, pair: Pair) -> T: return isinstance(pair[0], Number)
+"""
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "reported"),
+    [
+        ('T = TypeVar("T")', "", None),
+        ("def first(", "def first[U: int](", None),
+        ("Box(Base[T], Generic[T])", "Box[T](Base[T])", None),
+        ("Pair = tuple[int, int]", "type Pair = tuple[int, bytes]", None),
+        ("Pair = tuple[int, int]", "", None),
+        ("Pair = ", '__lazy_modules__ = ["json"]\nPair = ', None),
+        ("Base[T]", "Other[T]", "Box"),
+        ("int | float", "int | bytes", "Number"),
+        ("Number = ", "type Number = ", "Number"),
+        ("SIZES[0]", "SIZES[1]", "LIMIT"),
+    ],
+)
+def test_types_are_compared_only_if_code_uses_them(old, new, reported):
+    assert old in TYPED
+    first, second = {"core/state/a.py": TYPED}, {"core/state/a.py": TYPED.replace(old, new)}
+    expected = [reported] if reported else []
+    assert [*map(name_of, differences(first, second))] == expected
+    assert [*map(name_of, differences(second, first))] == expected
+
+
 @pytest.mark.parametrize(
     ("old", "new", "is_covered"),
     [("Whether it fits", "Fits", True), ("size < most", "size <= most", False), ("MOST = 5", "MOST = 6", False)],
 )
 def test_reason_covers_no_later_change_of_a_definition_or_of_its_new_helpers(old, new, is_covered):
-    first = RELEASE["state/a.py"].replace("size < limit", "size < most()") + "def most(): return MOST\nMOST = 5"
+    first = RELEASE["core/state/a.py"].replace("size < limit", "size < most()") + "def most(): return MOST\nMOST = 5"
     before, after = (
-        differences(RELEASE, {**RELEASE, "state/a.py": text})["state/a.py: Store.fits"].checksum
+        differences(RELEASE, {**RELEASE, "core/state/a.py": text})["core/state/a.py: Store.fits"].checksum
         for text in (first, first.replace(old, new))
     )
     assert (before == after) == is_covered
 
 
 @pytest.mark.parametrize(
-    ("method", "reported"), [("endswith", []), ("startswith", ["protocol/c.py: ends", "protocol/d.py: ends"])]
+    ("method", "reported"),
+    [("endswith", []), ("startswith", ["common/protocol/c.py: ends", "common/protocol/d.py: ends"])],
 )
 def test_moved_function_is_reported_only_if_it_has_also_changed(method, reported):
-    present = {**RELEASE, "protocol/b.py": RELEASE["protocol/b.py"].replace("protocol.c", "protocol.d")}
-    present["protocol/d.py"] = present.pop("protocol/c.py").replace("endswith", method)
+    present = {**RELEASE, "common/protocol/b.py": RELEASE["common/protocol/b.py"].replace("protocol.c", "protocol.d")}
+    present["common/protocol/d.py"] = present.pop("common/protocol/c.py").replace("endswith", method)
     assert [*differences(RELEASE, present)] == reported

@@ -3,7 +3,6 @@
 As a program, it fails if the history lacks one of them. .ci/run runs it, since pytest only skips the tests then.
 """
 
-import re
 import shutil
 import subprocess
 import sys
@@ -25,8 +24,9 @@ RELEASES = {
     "1.8.0": "a37963288847",
     "1.9.0": "b52fb100ecce",
     "1.10.0": "91b210932b04",
+    "2.0.0": "63782e5ce946",
 }
-LAST_RELEASE = RELEASES["1.10.0"]
+LAST_RELEASE = RELEASES["2.0.0"]
 """The only release whose nodes and programs must work with this version. Of the others, only the data must."""
 FIRST_RELEASES = ["1323f259ac87", "bc0742b1ed42"]
 """Two earlier releases that were also called 0.1.0, each with formats of its own."""
@@ -53,24 +53,10 @@ def program_of(commit, directory):
     return directory / "raft_node.py"
 
 
-def ungrouped(source):
-    """Rewrite a program's imports from `core/` and `common/` for the releases up to 1.10.0, which lack these groups."""
-    return re.sub(r"\braftkv\.(?:core|common)\.", "raftkv.", source)
-
-
 def sources_of(project):
-    """Return the text of each file. Paths and imports are as in 1.10.0, whose folders were not grouped."""
+    """Return the text of each module, by its path in the package."""
     package = project / "raftkv"
-    files = {path.relative_to(package).as_posix(): path.read_text("utf-8") for path in package.rglob("*.py")}
-    return {re.sub("^(core|common)/", "", file): ungrouped(text) for file, text in files.items()}
-
-
-def copy_for(release, program):
-    """Copy a program into an unpacked release, with imports that work there. Returns the copy."""
-    source = Path(program).read_text("utf-8")
-    copy = release / Path(program).name
-    copy.write_text(source if (release / "raftkv/core").exists() else ungrouped(source), "utf-8")
-    return copy
+    return {path.relative_to(package).as_posix(): path.read_text("utf-8") for path in package.rglob("*.py")}
 
 
 if __name__ == "__main__" and (missing := [commit for commit in COMMITS if not has_commit(commit)]):

@@ -15,11 +15,7 @@ from raftkv.tools.local.ports import ReservedPort
 from raftkv.tools.local.process import SIGKILL, START_SECONDS, Process, wait_until
 from raftkv.version import __version__
 
-_MODULE: Final = "'raftkv.tools.daemon.main' if util.find_spec('raftkv.tools') else 'raftkv.cli.node'"  # up to 1.10.0
-NODE: Final = (
-    "-c",
-    f"import sys; from importlib import import_module, util; sys.exit(import_module({_MODULE}).main())",
-)
+NODE: Final = "-c", "import sys; from raftkv.tools.daemon.main import main; sys.exit(main())"
 """Arguments for Python that run a node."""
 
 

@@ -163,7 +163,7 @@ def _memory(text: str) -> int:
 
 def _image(text: str) -> str:
     if not re.fullmatch(r"[a-z0-9]([\w.:/@-]*\w)?", text, re.ASCII) or "//" in text:
-        raise argparse.ArgumentTypeError(f"{text!r} is not the name of an image, as in example.com/raftkv:2.0.0")
+        raise argparse.ArgumentTypeError(f"{text!r} is not the name of an image, as in example.com/raftkv:3.0.0")
     return text
 
 

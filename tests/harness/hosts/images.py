@@ -9,9 +9,9 @@ import shutil
 from tests.harness.hosts.cache import cached, execute, release, this_tree
 from tests.harness.hosts.hosts import FOR_CONTAINERS, Network
 
-IMAGE = "registry.example.com/raftkv:2.0.0"
+IMAGE = "registry.example.com/raftkv:3.0.0"
 """That of this tree, by the name that the manual gives it."""
-OLD_IMAGE = "registry.example.com/raftkv:1.10.0"
+OLD_IMAGE = "registry.example.com/raftkv:2.0.0"
 
 _IMPORT_PYTHON = """
     set -o pipefail; cd /

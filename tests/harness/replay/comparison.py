@@ -15,7 +15,6 @@ from raftkv.core.state.snapshot_format import encode
 from raftkv.core.state.term_settings import decode_version, encode_version
 from raftkv.tools.datadir.dump import describe
 from tests.harness.replay import outcomes
-from tests.support.releases import copy_for
 
 
 class Comparison:
@@ -45,11 +44,9 @@ class Comparison:
             raise
 
     def _start(self):
-        release = self._unpack_release()
-        programs = {Path(raftkv.__file__).parents[1]: outcomes.__file__, release: copy_for(release, outcomes.__file__)}
-        for directory, program in programs.items():
+        for directory in Path(raftkv.__file__).parents[1], self._unpack_release():
             process = subprocess.Popen(
-                [sys.executable, program],
+                [sys.executable, outcomes.__file__],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 env={**self._environment, "PYTHONPATH": str(directory)},

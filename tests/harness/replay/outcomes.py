@@ -4,7 +4,6 @@ As a program, it writes its version of the state machine, and then responds to e
 """
 
 import pickle
-import re
 import sys
 from types import SimpleNamespace
 from zlib import crc32
@@ -96,16 +95,8 @@ def send(message, stream):
     stream.flush()
 
 
-class _Unpickler(pickle.Unpickler):
-    """Finds the state machine's classes in this release, although their folder has moved since 1.10.0."""
-
-    def find_class(self, module, name):
-        package = StateMachine.__module__.removesuffix(".machine")
-        return super().find_class(re.sub(r"^raftkv(\.core)?\.state\b", package, module), name)
-
-
 def receive(stream):
-    return _Unpickler(stream).load()
+    return pickle.load(stream)
 
 
 if __name__ == "__main__":
