@@ -99,6 +99,7 @@ move_data() {
 start_wine() {
     ip link set lo up
     unset DISPLAY WAYLAND_DISPLAY PYTHONDONTWRITEBYTECODE "${!PIP_@}"
+    export PYTHONUTF8=1  # the default from Python 3.15 on
     export LANG=C.UTF-8 WINEDEBUG=-all WINEPREFIX=$WINE_SCRATCH/prefix WINEPATH=Z:$place/python/Library/bin
     # The last of these prefers Microsoft's C library, which comes with Python, to Wine's.
     export WINEDLLOVERRIDES="mscoree=;mshtml=;winedbg.exe=;winemenubuilder.exe=;mountmgr.sys=;ucrtbase=n,b"

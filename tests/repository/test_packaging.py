@@ -8,6 +8,7 @@ import subprocess
 import sys
 import tarfile
 import zipfile
+from annotationlib import Format, get_annotations
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -333,7 +334,8 @@ def test_the_package_has_the_names_of_the_contract_and_no_others() -> None:
 @pytest.mark.parametrize("client", [raftkv.Client, raftkv.AsyncClient])
 def test_all_types_that_the_client_returns_can_be_imported_for_annotations(client: type) -> None:
     methods = [method for name, method in inspect.getmembers(client, inspect.isfunction) if name[0] != "_"]
-    returned = {*re.findall("[A-Z][A-Za-z]+", " ".join(inspect.signature(each).return_annotation for each in methods))}
+    annotations = [get_annotations(each, format=Format.STRING)["return"] for each in methods]
+    returned = {*re.findall("[A-Z][A-Za-z]+", " ".join(annotations))}
     assert {"Outcome", "BackupInfo", "ClusterMember"} <= returned
     assert returned - {"None", "Future", "Any", "Iterator", "AsyncIterator"} <= set(raftkv.__all__)
 

@@ -236,7 +236,7 @@ def test_a_missing_file_in_a_document_is_noticed() -> None:
 
 _NOW = r"time\.(?:monotonic|time|perf_counter)\(\)"
 PAUSE = re.compile(r"(?:\w+\.)?(?:sleep\((?!0\))|Event\(\)\.wait\((?!\))|Timer\(|select\(\[\], \[\], \[\])")
-WAIT_FOR_THE_CLOCK = re.compile(rf"wait_until\(lambda ?: {_NOW}")  # Python 3.10 unparses it with the space
+WAIT_FOR_THE_CLOCK = re.compile(rf"wait_until\(lambda: {_NOW}")
 STOPWATCH = re.compile(rf"{_NOW} - \w+ <|>=? {_NOW} - \w+$|\bseconds_\w+\(.*\) <")
 NEED_REAL_TIME = {
     "tests/harness/ageing/check.py": ["leases and the history expire in other processes"],

@@ -9,7 +9,7 @@ import pytest
 
 @contextmanager
 def raises_status(status: int) -> Iterator[None]:
-    """Like `pytest.raises`, and closes the response: Python 3.14 warns of one that is left open."""
+    """Like `pytest.raises`, and closes the response: Python warns of one that is left open."""
     with pytest.raises(HTTPError) as raised:
         yield
     with raised.value as response:

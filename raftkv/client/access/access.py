@@ -137,7 +137,7 @@ def make_access(
 ) -> Access:
     """Check the arguments of a client, which `Client` explains. `profile` is the one from which the client has its
     addresses. `inherited` is the `ClientTls` of the parent process. Raises WrongValue and WrongType."""
-    if not getattr(_thread, "daemon_threads_allowed", lambda: True)():  # new in Python 3.12
+    if not _thread.daemon_threads_allowed():
         raise NotApplied(
             "the client needs daemon threads, which this subinterpreter does not allow: use it in the main "
             "interpreter, or in a ThreadPoolExecutor or ProcessPoolExecutor",

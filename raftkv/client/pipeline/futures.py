@@ -230,7 +230,7 @@ class Futures:
 @atexit.register
 def _finish_writes() -> None:
     """Wait for the writes of the clients that are still open, unless Ctrl-C has ended the program."""
-    uncaught = getattr(sys, "last_exc", None) or getattr(sys, "last_value", None)  # the first is new in Python 3.12
+    uncaught = getattr(sys, "last_exc", None)
     is_interrupted = isinstance(uncaught, KeyboardInterrupt) and not hasattr(sys, "ps1")  # a prompt outlives Ctrl-C
     began = monotonic()
     clients = [*_all]

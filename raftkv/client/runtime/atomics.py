@@ -47,7 +47,7 @@ class Flag(list[None]):
 
 class LazyAttribute[T]:
     """An attribute that is created at its first use, and is an ordinary one from then on. All threads get the same
-    value. `functools.cached_property` takes a lock before Python 3.12, and later may give each thread its own value."""
+    value, whereas `functools.cached_property` may give each thread its own."""
 
     def __init__(self, create: Callable[[Any], T]) -> None:
         self._create = create

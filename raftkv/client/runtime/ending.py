@@ -18,31 +18,30 @@ from typing import Any
 def is_ending() -> bool:
     """Whether the caller runs because of an interrupt or a cancellation, as `__exit__` or a `finally` block does. The
     cancellation with which `asyncio.timeout` and the like cause their TimeoutError does not count."""
-    if (error := sys.exc_info()[1]) is None:
+    if (error := sys.exception()) is None:
         return False
     is_timeout = False
     for each in _with_contexts(error, None):
         if not (isinstance(each, Exception) or (is_timeout and isinstance(each, asyncio.CancelledError))):
             return True
-        is_timeout = isinstance(each, TimeoutError) and not _may_be_cancelled()
+        is_timeout = isinstance(each, TimeoutError) and not _is_cancelled()
     return False
 
 
 def is_successful_exit() -> bool:
     """Whether the caller runs because of a `sys.exit()` that reports success, and that no interrupt has caused."""
-    error = sys.exc_info()[1]
+    error = sys.exception()
     return isinstance(error, SystemExit) and not error.code and error.__context__ is None
 
 
-def _may_be_cancelled() -> bool:
-    """Whether the current task may have been cancelled.
+def _is_cancelled() -> bool:
+    """Whether the current task has been cancelled.
 
     The task itself has to be asked: if a cancelled task's cleanup times out, the TimeoutError shows no trace of the
     cancellation.
     """
     task = asyncio.current_task() if asyncio._get_running_loop() else None
-    cancelling = getattr(task, "cancelling", None)  # Python 3.10 lacks it
-    return task is not None and (cancelling is None or cancelling() > 0)
+    return task is not None and task.cancelling() > 0
 
 
 def hidden_interrupt(

@@ -8,8 +8,7 @@ An NTP daemon slews CLOCK_BOOTTIME together with the wall clock: chrony by up to
 CLOCK_MONOTONIC_RAW is not slewed, but the oscillator's error would add up to minutes in a long time to live. So this
 clock follows CLOCK_BOOTTIME, at a rate that stays within `MAX_SLEW` of the raw clock's.
 
-On Windows, `time.monotonic` advances in steps of 15.6 ms before Python 3.13, which is more than the lease's margin.
-`time.perf_counter` reads QueryPerformanceCounter there, which is precise and includes standby and hibernation.
+On Windows, `time.perf_counter` reads QueryPerformanceCounter, which is precise and includes standby and hibernation.
 """
 
 import math

@@ -1,6 +1,5 @@
 """Shows the progress of a long command on a terminal."""
 
-import os
 import shutil
 import sys
 from collections.abc import Callable, Iterator
@@ -11,12 +10,6 @@ from typing import Final, TextIO
 _FIRST_UPDATE_S: Final = 1.0
 _NEXT_UPDATE_S: Final = 0.2
 _CTRL_C: Final = "^C"
-
-
-def terminal_size() -> os.terminal_size:
-    """Return the terminal's size, or 80 by 24 if it reports none. Python 3.10's `shutil` returns zeros in that case."""
-    size = shutil.get_terminal_size()
-    return os.terminal_size((size.columns or 80, size.lines or 24))
 
 
 class TransientLine:
@@ -32,7 +25,7 @@ class TransientLine:
         if self._out is not None and text != self._shown:
             # Shorten the text, because a wrapped line can't be replaced. Leave space for the ^C that the terminal adds
             # when the user presses Ctrl-C.
-            text = text[: max(0, terminal_size().columns - 1 - len(_CTRL_C))]
+            text = text[: max(0, shutil.get_terminal_size().columns - 1 - len(_CTRL_C))]
             self._out.write(f"\r{text:{len(self._shown) + len(_CTRL_C)}}\r{text}")
             self._out.flush()
             self._shown = text

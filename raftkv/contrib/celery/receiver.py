@@ -162,7 +162,7 @@ class Receiver:
         """Give up the held jobs, and use the cluster of another test. No consumer may be running."""
 
         async def switch() -> None:
-            with suppress(asyncio.TimeoutError):  # the former cluster may have stopped
+            with suppress(TimeoutError):  # the former cluster may have stopped
                 await asyncio.wait_for(self._await_settled(), _SWITCH_S)
             for task in self._settling:
                 task.cancel()

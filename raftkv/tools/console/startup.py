@@ -18,7 +18,7 @@ import sys
 
 from raftkv.common.system.packages import OF_NODE, ROOT, falls_back, install_command
 from raftkv.common.system.platforms import Unsupported, require_posix
-from raftkv.tools.console.streams import is_broken_pipe, use_utf8
+from raftkv.tools.console.streams import is_broken_pipe
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -195,7 +195,6 @@ def prepare(program: str) -> None:
         return
     sys.excepthook = explain
     _open_closed_streams()
-    use_utf8()
     _ignore_errors_of_stderr()
     is_node = name in ("raft_node.py", "raftkv-node", "raftkv-etcd")
     if name == "raftkv-etcd":

@@ -357,7 +357,7 @@ def _speed(member: ExaminedMember) -> tuple[float, float]:
     first, second = member.clocks
     seconds = second.responded - first.responded
     unknown = (first.responded - first.asked) + (second.responded - second.asked)
-    unknown += time.get_clock_info("monotonic").resolution  # 15.6 ms on Windows before Python 3.13
+    unknown += time.get_clock_info("monotonic").resolution
     return (second.steady - first.steady) / seconds, unknown / seconds
 
 

@@ -23,7 +23,6 @@ from ctypes.wintypes import DWORD, HANDLE, LARGE_INTEGER, ULARGE_INTEGER
 from pathlib import Path
 from typing import Any, Final
 
-from raftkv.tools.console.streams import use_utf8
 from raftkv.tools.local.process import SIGCONT, SIGKILL, SIGSTOP
 
 assert sys.platform == "win32"  # on other systems, mypy skips the rest
@@ -213,7 +212,6 @@ def run_program(shared_socket: str) -> None:
     global _input_socket
     if shared_socket:
         _input_socket = socket.fromshare(bytes.fromhex(shared_socket))
-    use_utf8()
     # Move the pipe away from standard input. While a thread reads a pipe, all other calls on it block, and loading a
     # DLL may make such a call on standard input.
     pipe = os.dup(0)

@@ -100,16 +100,9 @@ def _count_entries():
     entries = Counter()
     for each in _all_objects():
         if type(each) is not FunctionType and _is_ours(each):
-            containers = (part for part in _attributes_of(each) if isinstance(part, dict | list | set | deque))
+            containers = (part for part in gc.get_referents(each) if isinstance(part, dict | list | set | deque))
             entries[_name_of_type(each)] += 1 + sum(size for size in map(len, containers) if size >= _LARGE)
     return entries
-
-
-def _attributes_of(thing):
-    # In Python 3.10, an instance refers only to its `__dict__`. In later versions, asking for that would allocate it.
-    if sys.version_info < (3, 11) and hasattr(thing, "__dict__"):
-        return [*vars(thing).values()]
-    return gc.get_referents(thing)
 
 
 def _empty_slow_caches():

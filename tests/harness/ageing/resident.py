@@ -67,7 +67,7 @@ async def work_in_loop(client, settings, value):
     assert settings[_ROUND] == value
     with suppress(raftkv.Error):
         await client.get("other")  # forbidden if there are users
-    with suppress(asyncio.TimeoutError):
+    with suppress(TimeoutError):
         await asyncio.wait_for(client.queue(visits.new_name()).take(), 0.02)
     async with client.lock(name := visits.new_name()), client.watch(name) as changes:
         await client.set(name, value, ttl=visits.TTL_S)

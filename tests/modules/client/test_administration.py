@@ -3,6 +3,7 @@
 import asyncio
 import inspect
 import threading
+from annotationlib import Format
 from collections.abc import Iterable
 from typing import Any, NoReturn
 
@@ -239,7 +240,8 @@ def test_asyncio_client_has_the_methods_of_client() -> None:
     for blocking, waiting, name in names:
         assert parameters(getattr(waiting, name)) == parameters(getattr(blocking, name)), name
         method = getattr(waiting, name)
-        gives_an_object = inspect.signature(method).return_annotation.startswith("Async")  # a lock, a watch, ...
+        returned = inspect.signature(method, annotation_format=Format.STRING).return_annotation
+        gives_an_object = returned.startswith("Async")  # a lock, a watch, ...
         assert inspect.iscoroutinefunction(method) != gives_an_object, name
 
 

@@ -8,6 +8,7 @@ import inspect
 import pickle
 import pydoc
 import threading
+from annotationlib import Format
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -93,7 +94,7 @@ def test_blocking_class_shows_the_parameters_and_docstrings_of_its_asyncio_twin(
         assert inspect.getdoc(own).splitlines()[0] in shown, member
         if not isinstance(own, property):
             assert [*inspect.signature(own).parameters] == [*inspect.signature(other).parameters]
-            assert "Async" not in inspect.signature(own).return_annotation
+            assert "Async" not in inspect.signature(own, annotation_format=Format.STRING).return_annotation
             assert not inspect.iscoroutinefunction(own)
             assert pickle.loads(pickle.dumps(own)) is own
 
@@ -271,7 +272,7 @@ async def test_call_is_given_up_when_wait_for_times_out(cluster: FakeCluster) ->
         cluster.next_calls(hang_undone, hang_undone)
         calls: list[Callable[[], Awaitable[object]]] = [lambda: client.get("key"), lambda: client.set("key", "1")]
         for call in calls:
-            with pytest.raises(asyncio.TimeoutError):
+            with pytest.raises(TimeoutError):
                 await asyncio.wait_for(call(), 0.2)
         await until(lambda: not client._driver.unfinished_calls(), "the client has given them up")
         assert await client.get("key") == b"0"

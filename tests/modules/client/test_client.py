@@ -212,6 +212,6 @@ def test_closed_client_refuses_every_call(cluster: FakeCluster, way: type[Client
 
 @pytest.mark.parametrize("method", [Client.set, Client.update, raftkv.Lock.acquire, raftkv.Lock.set])
 def test_blocking_method_does_not_look_like_a_coroutine_function(method: Any) -> None:
-    """Since Python 3.13, `Mock(spec=...)` unwraps a method to choose between Mock and AsyncMock."""
+    """`Mock(spec=...)` unwraps a method to choose between Mock and AsyncMock."""
     assert not inspect.iscoroutinefunction(inspect.unwrap(method))
     assert {*get_type_hints(method), "self"} == {*inspect.signature(method).parameters, "return"}

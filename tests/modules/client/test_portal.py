@@ -61,7 +61,7 @@ async def begin():
     await client.put("key", "")
     return client
 
-warnings.simplefilter("ignore")  # newer Pythons warn of forks beside threads
+warnings.simplefilter("ignore")  # Python warns of forks beside threads
 with Client(sys.argv[1:]) as client:
     client.put("key", "1")
     other = asyncio.run(begin())

@@ -3,8 +3,6 @@
 import subprocess
 import sys
 
-import pytest
-
 from tests.support.compiled import IS_COMPILED
 from tests.support.long_tests import slow_test
 
@@ -25,7 +23,6 @@ with InterpreterPoolExecutor(1) as pool:
 
 
 @slow_test
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="InterpreterPoolExecutor is new in Python 3.14")
 def test_client_says_why_it_cannot_run_in_an_isolated_subinterpreter():
     done = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, timeout=50, check=False)
     if IS_COMPILED:  # Python itself refuses the import

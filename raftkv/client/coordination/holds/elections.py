@@ -68,10 +68,9 @@ class AsyncElection(AsyncHolding):
 
         Raises NotHeld if another thread or task used this object to lead, and has lost its lease, but has not resigned.
         That thread may still be in the middle of a step, and would not notice the gap if `is_leader` became true again.
-        This rule matters in three situations:
+        This rule matters in two situations:
 
         * `on_lost` may run in another thread or task. To campaign there, create a new election object.
-        * On Python 3.10 and 3.11, `asyncio.wait_for` runs each call in a new task. Pass `timeout` instead.
         * A scheduler may run each job in a new thread. If no two jobs run at once, let a job that finds `lost` set
           begin by calling `resign`. That call raises NotHeld to report the loss, which you can ignore.
         """
@@ -145,10 +144,9 @@ class Election(Holding[AsyncElection]):
 
         Raises NotHeld if another thread or task used this object to lead, and has lost its lease, but has not resigned.
         That thread may still be in the middle of a step, and would not notice the gap if `is_leader` became true again.
-        This rule matters in three situations:
+        This rule matters in two situations:
 
         * `on_lost` may run in another thread or task. To campaign there, create a new election object.
-        * On Python 3.10 and 3.11, `asyncio.wait_for` runs each call in a new task. Pass `timeout` instead.
         * A scheduler may run each job in a new thread. If no two jobs run at once, let a job that finds `lost` set
           begin by calling `resign`. That call raises NotHeld to report the loss, which you can ignore.
         """

@@ -28,10 +28,6 @@ _WEEKDAYS: Final = re.compile(r"(?:[0-9*?,/#l-]|(?:sun|mon|tues?|wed(?:nes)?|thu
 _RANGE_TO_SUNDAY: Final = re.compile(r"\b(mon|tue|wed|thu|fri|sat|0?[1-7])-(?:sun|00?)\b")
 _LONG_NAME: Final = re.compile(r"[a-z]{4}")
 _RANGE: Final = re.compile(r"\b([0-9]{1,2})-([0-9]{1,2})\b")
-_RANGE_WITH_STEP: Final = re.compile(r"\b(\w+)-(\w+)/0*[1-9][0-9]*\b")
-_DAYS: Final = "sun", "mon", "tue", "wed", "thu", "fri", "sat"
-_MONTHS: Final = "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"
-_NUMBERS: Final = {name: str(number) for number, name in (*enumerate(_DAYS), *enumerate(_MONTHS, 1))}
 _QUOTES: Final = "\"'`\u2018\u201c"
 
 
@@ -47,17 +43,6 @@ def translate(expression: str) -> str:
     if fields:
         fields[-1] = _RANGE_TO_SUNDAY.sub(r"\1-7", fields[-1])
     return " ".join(fields).replace("?", "*")
-
-
-def drop_needless_steps(fields: str) -> str:
-    """Remove the step from each range of one value in translated fields. cronsim 2.7 reads "1-1/2" as 1, 3, 5 and so
-    on, whereas crontab and cronsim 2.9 read it as 1."""
-
-    def simplify(found: re.Match[str]) -> str:
-        first, last = (_NUMBERS.get(end, end).lstrip("0") for end in found.groups())
-        return f"{found[1]}-{found[2]}" if first == last else found[0]
-
-    return _RANGE_WITH_STEP.sub(simplify, fields)
 
 
 def refusal(expression: str, reason: str | None) -> WrongValue:

@@ -7,7 +7,7 @@ from datetime import timezone as fixed_offset
 from itertools import takewhile
 
 from raftkv.client.arguments import check_type
-from raftkv.client.coordination.schedules.cron_syntax import drop_needless_steps, excerpt, refusal, translate
+from raftkv.client.coordination.schedules.cron_syntax import excerpt, refusal, translate
 from raftkv.client.errors import WrongType, WrongValue
 
 
@@ -20,7 +20,7 @@ class DueTimes:
         check_type("expression", expression, str)
         self.expression = expression
         fields = translate(expression)
-        words = drop_needless_steps(fields).split()
+        words = fields.split()
         self.has_seconds = len(words) == 6
         # cronsim handles daylight saving time only for five fields, so it gets the seconds separately.
         seconds = words.pop(0) if self.has_seconds else "0"

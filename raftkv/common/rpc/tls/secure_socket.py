@@ -89,10 +89,9 @@ class SecureSocket:
     def chains(self) -> tuple[bytes, bytes]:
         """The certificates that the peer has presented, and those by which this handshake has verified it, in PEM."""
         if self._tls.getpeercert(True) is None:
-            return b"", b""  # on the server's side, `ssl` would return the chain [None]
-        tls = self._tls._sslobj  # type: ignore[attr-defined]  # its methods are public only from Python 3.13 on
-        chains = tls.get_unverified_chain(), tls.get_verified_chain()
-        presented, verified = ("".join(each.public_bytes() for each in chain or ()).encode() for chain in chains)
+            return b"", b""  # on the server's side, `ssl` would fail on the chain [None]
+        chains = self._tls.get_unverified_chain(), self._tls.get_verified_chain()
+        presented, verified = ("".join(map(ssl.DER_cert_to_PEM_cert, chain)).encode() for chain in chains)
         return presented, verified
 
     @property

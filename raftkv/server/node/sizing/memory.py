@@ -22,9 +22,7 @@ stacks that glibc caches, and other pages that are mapped but not used."""
 _STACK_IF_UNLIMITED: Final = 2 * MIB
 """The size that glibc gives a thread's stack if `ulimit -s` is unlimited."""
 LARGEST_STACK: Final = 8 * MIB
-"""The usual `ulimit -s`. A much smaller one is not safe: Python 3.12 and 3.13 overflow 2 MiB on deeply nested data."""
-_UNLIMITED: Final = 2**64 - 1
-"""RLIM_INFINITY since Python 3.15. Earlier versions report it as -1."""
+"""The usual `ulimit -s`. A much smaller one leaves too little room for deeply nested data."""
 _SMALLEST_CONTAINER: Final = 256 * MIB
 
 
@@ -54,7 +52,7 @@ def read_ulimits() -> Ulimits:
 
         kinds = resource.RLIMIT_AS, resource.RLIMIT_DATA, resource.RLIMIT_STACK
         values = [resource.getrlimit(kind)[0] for kind in kinds]
-        *limits, stack = (value if 0 < value < _UNLIMITED else 0 for value in values)
+        *limits, stack = (0 if value == resource.RLIM_INFINITY else value for value in values)
         found = Ulimits(min(filter(None, limits), default=0), stack)
     return found
 

@@ -120,7 +120,7 @@ def _deadline_in(fields: dict[str, Any]) -> float | None:
         return None
     if isinstance(text, str):
         with suppress(ValueError):
-            deadline = datetime.fromisoformat(text.replace("Z", "+00:00"))  # Python 3.10 does not know the Z
+            deadline = datetime.fromisoformat(text)
             if deadline.tzinfo is not None:
                 return deadline.timestamp()
     raise ValueError("deadline is not a time with its zone, as in 2027-01-31T12:00:00Z")

@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import signal
 import sys
 import time
@@ -17,7 +18,6 @@ from raftkv.client.internal import cluster_of
 from raftkv.common.protocol.member_call import Done, MemberCall
 from raftkv.common.rpc import StatusCode
 from raftkv.common.rpc.errors import RpcError
-from raftkv.common.system.progress import terminal_size
 from raftkv.server.web.moment import Moment
 from raftkv.server.web.observer import INTERVAL_S, TIMEOUT_S, Observer
 from raftkv.tools.console.startup import signals
@@ -124,7 +124,7 @@ class ObservedCluster:
         with caught(signals("SIGINT", "SIGTERM", "SIGHUP")) as received, _screen(out) as has_quit:
             while not received:
                 moment = self._observer.moment()
-                size = terminal_size()
+                size = shutil.get_terminal_size()
                 screen = Screen(size.columns, size.lines, *_capabilities(out))
                 lines = draw(moment, screen, time.time(), rate.after(moment))
                 out.write("\x1b[H" + "\x1b[K\r\n".join(lines) + "\x1b[J")
@@ -157,7 +157,7 @@ def text_of(moment: Moment) -> str:
     """The picture as text, for `TOP --once` or an output that is not a terminal."""
     if has_terminal := is_terminal(sys.stdout):
         enable_escape_sequences(sys.stdout)
-    width = terminal_size().columns if has_terminal else _WIDEST
+    width = shutil.get_terminal_size().columns if has_terminal else _WIDEST
     screen = Screen(width, 10 + len(moment["members"]) + 10, *(_capabilities(sys.stdout) if has_terminal else ()))
     return "\n".join(draw(moment, screen, time.time()))
 

@@ -120,7 +120,7 @@ def test_all_threads_that_wait_for_a_future_get_its_result(cluster: FakeCluster)
     with Client(cluster.addresses, timeout=LONG) as client, ThreadPoolExecutor() as pool:
         future = client.set_if_absent_async("key", "")
         waiting = [pool.submit(future.result, 2 * LONG) for _ in range(3)]
-        with pytest.raises(concurrent.futures.TimeoutError):
+        with pytest.raises(TimeoutError):
             future.result(0.01)
         cluster.elect(1)
         assert [each.result(LONG) for each in waiting] == [True] * 3
@@ -353,7 +353,7 @@ def test_wait_for_a_result_leaves_nothing_to_the_garbage_collector(cluster: Fake
     try:
         with Client(cluster.addresses, timeout=LONG) as client:
             future = client.get_async("key")
-            with suppress(concurrent.futures.TimeoutError):
+            with suppress(TimeoutError):
                 future.result(0)
             cluster.elect(1)
             future.result(LONG)

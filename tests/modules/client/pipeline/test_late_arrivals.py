@@ -1,7 +1,6 @@
 """A write that the client has sent and given up is never applied after a later write."""
 
 import asyncio
-import concurrent.futures
 import threading
 from contextlib import suppress
 from dataclasses import replace
@@ -129,7 +128,7 @@ def test_write_refused_by_a_new_leader_is_not_applied_late(cluster: FakeCluster,
     assert "5 bytes" in str(error)
     new = client.set_async("key", "new")
 
-    with pytest.raises(concurrent.futures.TimeoutError):  # the first one has no response yet
+    with pytest.raises(TimeoutError):  # the first one has no response yet
         new.result(0.2)
     cluster.limits = limits
     held.release.set()

@@ -1,7 +1,6 @@
 """Which exceptions shorten the wait for a release."""
 
 import asyncio
-import sys
 
 import anyio
 import pytest
@@ -24,12 +23,11 @@ async def time_out_in_anyio():
 async def is_ending_after(function):
     try:
         await function()
-    except TimeoutError:  # they differ on Python 3.10
+    except TimeoutError:
         return is_ending()
     raise AssertionError("no timeout")
 
 
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="a task does not know whether it is being cancelled")
 @pytest.mark.parametrize("time_out", [time_out_in_asyncio, time_out_in_anyio])
 async def test_timeout_is_an_ordinary_error_although_it_comes_from_a_cancellation(time_out):
     assert not await is_ending_after(time_out)

@@ -50,7 +50,7 @@ async def begin():
     await client.set("key", "")
     return client
 
-warnings.simplefilter("ignore")  # newer Pythons warn of forks beside threads
+warnings.simplefilter("ignore")  # Python warns of forks beside threads
 with Client(sys.argv[1:]) as client:
     client.set("key", "1")
     other = asyncio.run(begin())

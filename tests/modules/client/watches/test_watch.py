@@ -207,6 +207,6 @@ def test_forgotten_client_that_has_used_watches_is_closed(addresses, monkeypatch
     client = Client(addresses)
     with client.watch("forgotten"):
         client.set("forgotten", "")
-    identity = id(client)  # from Python 3.15 on, the recorded warning would keep a weak reference alive
+    identity = id(client)  # the recorded warning would keep a weak reference alive
     del client
     wait_until(is_closed, "it is closed")

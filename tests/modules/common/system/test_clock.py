@@ -123,9 +123,8 @@ def test_clock_also_runs_during_suspend_on_macos():
     assert lease_clock(macos)() == 1234.5
 
 
-def test_clock_is_precise_where_the_monotonic_one_is_coarse():
-    """As on Windows before Python 3.13."""
-    assert lease_clock(SimpleNamespace(monotonic=lambda: 1.0, perf_counter=lambda: 1.015))() == 1.015
+def test_clock_reads_the_performance_counter_on_windows():
+    assert lease_clock(SimpleNamespace(perf_counter=lambda: 1.015))() == 1.015
 
 
 def test_the_real_clock_advances_and_is_not_the_wall_clock():

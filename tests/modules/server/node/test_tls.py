@@ -118,7 +118,7 @@ def test_commands_of_the_manual_make_files_for_its_settings(tmp_path: Path) -> N
     assert tls.needs_clients
     assert tls.needs_members
     strict = ssl.create_default_context(cafile=tmp_path / "ca.pem")
-    strict.verify_flags |= ssl.VERIFY_X509_STRICT  # the default from Python 3.13 on
+    strict.verify_flags |= ssl.VERIFY_X509_STRICT  # Python's default
     certificates_of(tls.clients.reloading.current, strict, "localhost")
 
 

@@ -49,7 +49,6 @@ def test_due_times_are_the_same_from_whichever_moment_they_are_computed(expressi
     ],
 )
 def test_range_of_one_value_with_a_step_means_that_value(expression, meaning):
-    """Python 3.10 gets a version of cronsim that reads it differently."""
     times, expected = DueTimes(expression, "UTC", 0), DueTimes(meaning, "UTC", 0)
     due = 0
     for _ in range(5):

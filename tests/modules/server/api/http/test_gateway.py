@@ -88,7 +88,7 @@ def test_call_is_aborted_if_its_work_in_the_background_fails(server, large):
 @pytest.mark.parametrize(
     ("body", "reason"),
     [
-        # Only the stack limits Python 3.14's decoder, to tens of thousands of levels.
+        # Only the stack limits Python's decoder, to tens of thousands of levels.
         (b'{"unknown":' + b"[" * 500_000 + b"]" * 500_000 + b"}", "nested too deep"),
         (b'{"success":[{"request_txn":' * 1000 + b"{}" + b"}]}" * 1000, "nested too deep"),
         (b'{"compare":[' + b"{}," * 200_000 + b"{}]}", "too many objects"),

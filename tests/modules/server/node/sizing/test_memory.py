@@ -38,9 +38,10 @@ def test_the_smallest_limit_counts_wherever_it_is_shown(tmp_path, line, name, te
 
 
 @needs_linux
-@pytest.mark.parametrize("infinity", [-1, 2**64 - 1])
-def test_no_ulimit_is_recognized_as_each_python_reports_it(monkeypatch, infinity):
-    monkeypatch.setattr("resource.getrlimit", lambda kind: (infinity, infinity))
+def test_unlimited_counts_as_no_limit(monkeypatch):
+    import resource  # Windows lacks it
+
+    monkeypatch.setattr(resource, "getrlimit", lambda kind: (resource.RLIM_INFINITY, resource.RLIM_INFINITY))
     assert read_ulimits() == Ulimits(memory=0, stack=0)
 
 

@@ -55,21 +55,11 @@ def test_terminal_shows_the_cluster_until_a_key_is_pressed(real, tmp_path, key):
         assert terminal.wait() == 0
 
 
-ZERO_SIZE = """
-import os, shutil, sys
-shutil.get_terminal_size = lambda: os.terminal_size((0, 0))
-from raftkv.tools.shell.main import main
-sys.exit(main())
-"""
-"""The client, with what Python 3.10 returns for a terminal that reports no size."""
-
-
 @pytest.mark.parametrize("options", [[], ["--once"]])
 @slow_variants
 def test_terminal_without_a_size_shows_the_cluster(real, tmp_path, options):
-    script = tmp_path / "zero_size.py"
-    script.write_text(ZERO_SIZE)
-    with Terminal([sys.executable, str(script), real.addresses[0], "top", *options], {}, str(tmp_path)) as terminal:
+    no_size = {"COLUMNS": "", "LINES": ""}  # a new pseudo-terminal reports 0 by 0
+    with Terminal([sys.executable, CLIENT, real.addresses[0], "top", *options], no_size, str(tmp_path)) as terminal:
         terminal.expect("members respond")
 
 
