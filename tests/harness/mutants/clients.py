@@ -223,7 +223,7 @@ CLIENTS = [
             Patch(
                 _KV,
                 "StateMachine._apply_operations",
-                "except (Malformed, UnicodeDecodeError):",
+                "except Malformed, UnicodeDecodeError:",
                 "except UnicodeDecodeError:",
             ),
         ),
@@ -231,7 +231,7 @@ CLIENTS = [
     ),
     Mutant(
         "an entry that is not valid UTF-8 kills every member",
-        (Patch(_KV, "StateMachine._apply_operations", "except (Malformed, UnicodeDecodeError):", "except Malformed:"),),
+        (Patch(_KV, "StateMachine._apply_operations", "except Malformed, UnicodeDecodeError:", "except Malformed:"),),
         ("tests/modules/core/state/test_machine.py",),
     ),
     Mutant(
