@@ -2,7 +2,9 @@
 
 import sys
 
-# Import this module first: it handles Ctrl-C during the other imports.
+import raftkv.python_check  # noqa: F401
+
+# Import this module early: it handles Ctrl-C during the other imports.
 from raftkv.tools.console.startup import end_imports
 from raftkv.tools.subcommands import TOOLS, run_tool
 

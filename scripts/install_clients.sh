@@ -46,7 +46,7 @@ python_client() {
         pins=$place/constraints.txt
         grep -v '^protobuf==' "$root/constraints.txt" >"$pins"
     fi
-    { "$(find_python 310 399)" -m venv --clear "$place/$name" &&
+    { "$(require_python)" -m venv --clear "$place/$name" &&
         with_pins "$pins" "$place/$name/bin/python" -m pip install -q --disable-pip-version-check "$@" &&
         touch "$place/$name/installed"; } >/dev/null 2>&1 || missing+=("$name")
 }

@@ -7,6 +7,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
+import raftkv.python_check  # noqa: F401
 from tests.harness.nemesis.nemesis import main
 
 if __name__ == "__main__":

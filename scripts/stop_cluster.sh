@@ -8,7 +8,7 @@
 
 case "${1:-}" in -h | --help) show_help && exit ;; esac
 [ $# -eq 0 ] || wrong_usage "takes no arguments"
-python=$root/.venv/bin/python
-[ -x "$python" ] || python=$(find_python 310 399) # stopping needs nothing installed
-[ -n "$python" ] || die "needs Python 3.10 or newer: install python3, or name one with PYTHON=/path/to/python3"
+# Stopping needs no packages. It accepts older Pythons, since the nodes may have started before the clone was updated.
+python=$(find_python 310 399)
+[ -n "$python" ] || python=$(require_python)
 exec "$python" "$root/scripts/internal/cluster.py" down

@@ -8,6 +8,8 @@ A pid alone proves nothing, since the kernel uses it again. A node runs if the p
 directory on its command line; no other process ever gets a signal.
 
 Only one command runs at a time (a lock on data/lock), and each can be repeated.
+
+`down` runs without packages and on Python 3.10, to stop the nodes of a clone that was updated while they ran.
 """
 
 import quietly  # before the rest
@@ -108,7 +110,7 @@ def up(size: int, has_tls: bool) -> None:
     say(" ".join(["talk to them: .venv/bin/python client.py", cluster.nodes[0].address, *trust]))
 
 
-def start_members(cluster: Cluster, nodes: Sequence[Node], seconds: float) -> dict[int, ClusterMember]:
+def start_members(cluster: Cluster, nodes: Sequence[Node], seconds: float) -> dict[int, "ClusterMember"]:
     """`start` and `wait_for_leader`. A node that was removed from the cluster may refuse to start."""
     try:
         start(nodes, seconds)
@@ -154,7 +156,7 @@ def leave_out(removed: Sequence[Node], started: Sequence[Node]) -> None:
         say(f"node {node.id} is no member of the cluster any more: {what} ({undo})")
 
 
-def wait_for_leader(cluster: Cluster, seconds: float) -> dict[int, ClusterMember]:
+def wait_for_leader(cluster: Cluster, seconds: float) -> dict[int, "ClusterMember"]:
     """Wait until a linearizable read succeeds, which needs a leader that has committed. Returns the members by id."""
     from raftkv import Error  # only here, since the commands without a client do not need it
 
@@ -185,7 +187,7 @@ def nodes_outside(cluster: Cluster, seconds: float) -> list[Node]:
 
 
 @contextlib.contextmanager
-def client_of(cluster: Cluster, seconds: float) -> Iterator[Client]:
+def client_of(cluster: Cluster, seconds: float) -> Iterator["Client"]:
     """A client whose errors are raised as Failure."""
     from raftkv import Client, Error  # as above
     from raftkv.tools.console.arguments import Parser, access_in, add_access

@@ -5,9 +5,9 @@ same time, the second waits for the first. The stamp is written last, so that an
 .venv itself is being made, the lock file says so, because a half-made one looks complete: its pip can be imported but
 not run.
 
-An environment that the user has made is used if its Python works, and is never deleted.
+An environment that the user has made is used if its Python works and is new enough. It is never deleted.
 
-Runs with any Python >= 3.10, and needs no packages.
+Runs with a Python that the package supports, and needs no packages.
 """
 
 import quietly  # before the rest
@@ -50,7 +50,7 @@ def main(purpose: str, stamp: str = "") -> None:
             _discard()
             return
         lock.seek(0)
-        is_usable = not lock.read() and _succeeds(PYTHON, "-c", "import sys; sys.exit(sys.version_info < (3, 10))")
+        is_usable = not lock.read() and _succeeds(PYTHON, "-c", "import sys; sys.exit(sys.version_info < (3, 15))")
         if is_usable and _installed(purpose) == stamp:
             return
         if not is_usable:
@@ -84,7 +84,8 @@ def _require_venv_module() -> None:
     if importlib.util.find_spec("venv") is None or importlib.util.find_spec("ensurepip") is None:
         die(
             f"Python {platform.python_version()} at {sys.executable} cannot make environments: install its venv module "
-            "(Debian and Ubuntu: apt install python3-venv), or name another Python with PYTHON=..."
+            f"(Debian and Ubuntu: apt install python3.{sys.version_info.minor}-venv), "
+            "or name another Python with PYTHON=..."
         )
 
 
@@ -143,7 +144,6 @@ def _run(*command: str) -> None:
 
 def _install(purpose: str) -> None:
     say(f"installing what the {'nodes' if purpose == 'run' else 'tests'} need into .venv (first run only)")
-    _pip("pip>=22.3")  # the first that can do all that is asked of it here
     if purpose == "run":
         _pip("--editable", str(ROOT))
         return

@@ -4,6 +4,7 @@ set -euo pipefail
 
 root=$(cd -- "$(dirname -- "${BASH_SOURCE[0]}")/../.." && pwd -P)
 program=$(basename -- "$0")
+export PYENV_DIR=$root # so that pyenv reads .python-version from any directory
 
 # End with one line that says what is wrong and how to fix it.
 die() {
@@ -34,15 +35,42 @@ oldest_python_version() {
 
 # find_python OLDEST NEWEST: prints a Python with a version (310, 312) in this range, or nothing. $PYTHON comes first.
 find_python() {
-    local name
-    for name in "${PYTHON:-}" python3 python3.15 python3.14 python3.13 python3.12 python3.11 python3.10 python \
-        "$root/.venv/bin/python"; do
-        [ -n "$name" ] || continue
-        if "$name" -c "import sys; v = sys.version_info; sys.exit(not $1 <= v[0] * 100 + v[1] <= $2)" 2>/dev/null; then
-            command -v -- "$name"
-            return
-        fi
+    local name path
+    # uv's directory need not be on PATH.
+    for name in "${PYTHON:-}" python3 python3.{19..10} python \
+        "${UV_PYTHON_BIN_DIR:-${XDG_BIN_HOME:-${HOME:-}/.local/bin}}"/python3.* "$root/.venv/bin/python"; do
+        while IFS= read -r path; do # a shim of pyenv may fail, and hide a Python that works
+            if "$path" -c "import sys; v = sys.version_info; sys.exit(not $1 <= v[0] * 100 + v[1] <= $2)" 2>/dev/null; then
+                echo "$path"
+                return
+            fi
+        done < <(type -aP -- "$name")
     done
+}
+
+# Prints a command that runs uv on this machine. Debian 12 and Ubuntu 24.04 have no package of it, and may lack curl.
+uv_command() {
+    local sudo="sudo "
+    [ "$EUID" != 0 ] || sudo=
+    if command -v uv >/dev/null; then
+        echo uv
+    elif command -v pipx >/dev/null; then
+        echo "pipx run uv"
+    elif command -v apt-get >/dev/null; then
+        echo "${sudo}apt-get update && ${sudo}apt-get install -y pipx && pipx run uv"
+    else
+        echo "curl -LsSf https://astral.sh/uv/install.sh | sh && ~/.local/bin/uv"
+    fi
+}
+
+# Prints a Python that the package supports, or ends with the command that installs one.
+require_python() {
+    local oldest python
+    oldest=$(oldest_python_version)
+    python=$(find_python "${oldest/./}" 399)
+    [ -n "$python" ] ||
+        die "needs Python $oldest or newer; name one with PYTHON=PATH, or run: $(uv_command) python install $oldest"
+    echo "$python"
 }
 
 # with_pins FILE COMMAND...: runs a command of pip with these constraints, and without them if that fails.
@@ -69,7 +97,6 @@ ensure_environment() {
         [ "$purpose" = run ] || [ ! -e "$root/.venv/installed-notice" ] || cat "$root/.venv/installed-notice" >&2
         return
     fi
-    python=$(find_python 310 399)
-    [ -n "$python" ] || die "needs Python 3.10 or newer: install python3, or name one with PYTHON=/path/to/python3"
+    python=$(require_python) || exit 1
     "$python" "$root/scripts/internal/environment.py" "$purpose" "$stamp" || exit 1
 }

@@ -34,7 +34,7 @@ class Detached:
     """A node's process that outlives the command that has started it. Its exit status is not known."""
 
     pid: int
-    node: Node
+    node: "Node"
 
     def poll(self) -> int | None:
         words = command_line(self.pid)
@@ -54,7 +54,7 @@ class Detached:
 class Node(NodeProcess):
     """A node that each command finds again by its pid file."""
 
-    def __init__(self, node_id: int, cluster: Cluster) -> None:
+    def __init__(self, node_id: int, cluster: "Cluster") -> None:
         super().__init__(node_id, f"127.0.0.1:{cluster.base_port + node_id - 1}", cluster.directory / f"node-{node_id}")
         self._cluster = cluster
         self._output_file = self.log_file
@@ -106,7 +106,7 @@ class Cluster:
         return {f"RAFTKV_{key}": value for key, value in tls_settings(self.ca).items()}
 
     @staticmethod
-    def in_directory(directory: Path) -> Cluster | None:
+    def in_directory(directory: Path) -> "Cluster | None":
         """The cluster with this directory; None if it is no cluster's."""
         match = re.fullmatch(r"cluster-([0-9]+)(?:-([0-9]+))?", directory.name)
         return Cluster(int(match[1]), int(match[2] or DEFAULT_BASE_PORT)) if match else None

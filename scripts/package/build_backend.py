@@ -9,6 +9,7 @@ import shutil
 import sys
 import sysconfig
 from pathlib import Path
+from runpy import run_path
 from typing import Any
 
 from setuptools import build_meta
@@ -31,6 +32,8 @@ __all__ = [
     "prepare_metadata_for_build_editable",
     "prepare_metadata_for_build_wheel",
 ]
+
+run_path("raftkv/python_check.py")  # pip's own refusal does not say how to get a newer Python
 
 SWITCH = "RAFTKV_COMPILE"
 _COMPILER = ["mypy==2.5.0", "types-protobuf==7.37.0.20261227"]

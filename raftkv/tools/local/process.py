@@ -1,5 +1,7 @@
-"""Starts, pauses and ends the process of one node. It imports only the standard library, so that stop_cluster.sh needs
-nothing installed."""
+"""Starts, pauses and ends the process of one node.
+
+stop_cluster.sh imports it with any Python from 3.10 on, and without packages.
+"""
 
 import os
 import signal
@@ -8,7 +10,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeVar
 
 from raftkv.common.system.unpatched_clock import monotonic
 
@@ -21,13 +23,15 @@ SIGKILL: Final[int] = getattr(signal, "SIGKILL", 9)
 SIGCONT: Final[int] = getattr(signal, "SIGCONT", 18)
 SIGSTOP: Final[int] = getattr(signal, "SIGSTOP", 19)
 
+Found = TypeVar("Found")
+
 
 def pause(waited: float) -> None:
     """Sleep between two polls of a condition. The pause grows, since most polls call nodes and cost them CPU time."""
     time.sleep(min(0.005 + waited / 8, 0.05))
 
 
-def wait_until[Found](condition: Callable[[], Found | None], what: str, seconds: float) -> Found:
+def wait_until(condition: Callable[[], Found | None], what: str, seconds: float) -> Found:
     """Call `condition` until its result is true, and return the result. Raises TimeoutError after `seconds`."""
     began = monotonic()
     while not (found := condition()):

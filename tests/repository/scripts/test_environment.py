@@ -102,6 +102,14 @@ def test_own_broken_environment_is_replaced_without_a_copy(project):
     assert project.kept() == []
 
 
+def test_own_environment_with_an_older_python_is_replaced(project):
+    project.ensure("run")
+    [packages] = project.venv.glob("lib/python*/site-packages")
+    (packages / "old.pth").write_text("import sys; sys.version_info = (3, 14, 0)\n")
+    (project.venv / "installed-run").write_text("the stamp of the last release\n")
+    assert "making .venv" in project.ensure("run").stderr
+
+
 def test_ci_keeps_each_environment_of_the_user_that_it_cannot_use(project):
     for _ in range(2):
         project.make_users_environment()

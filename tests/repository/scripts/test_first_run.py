@@ -1,7 +1,6 @@
 """The first run of a script, which makes .venv, and what it says where the machine lacks something."""
 
 import os
-import shutil
 import signal
 import subprocess
 import sys
@@ -31,37 +30,11 @@ def test_the_first_run_makes_the_environment_and_starts_a_cluster(tmp_path: Path
         clone.script("stop_cluster.sh")
 
 
-@pytest.fixture
-def path_without_python(tmp_path: Path) -> Path:
-    """A directory for $PATH with what every Unix has, and no Python."""
-    for name in ("bash", "env", "dirname", "basename", "cat", "cksum", "sed"):
-        found = shutil.which(name)
-        assert found
-        (tmp_path / name).symlink_to(found)
-    return tmp_path
-
-
-@pytest.mark.parametrize("name", ["start_cluster.sh", "stop_cluster.sh", "test.sh"])
-def test_a_machine_without_python_is_told_what_is_missing(
-    untouched: Path, path_without_python: Path, name: str
-) -> None:
-    done = run([str(untouched / "scripts" / name)], untouched, env={"PATH": str(path_without_python)})
-    assert_one_line(done, 1, "needs Python 3.10 or newer")
-
-
-def test_a_python_that_is_too_old_is_not_used(untouched: Path, path_without_python: Path) -> None:
-    old = path_without_python / "python3"
-    old.write_text("#!/usr/bin/env bash\nexit 1\n")
-    old.chmod(0o755)
-    done = run([str(untouched / "scripts/test.sh")], untouched, env={"PATH": str(path_without_python)})
-    assert_one_line(done, 1, "needs Python 3.10 or newer")
-
-
 def test_a_python_without_its_venv_module_is_told_what_to_install(untouched: Path, tmp_path: Path) -> None:
     (tmp_path / "sitecustomize.py").write_text("import sys\nsys.modules['ensurepip'] = None\n")
     env = {**os.environ, "PYTHON": sys.executable, "PYTHONPATH": str(tmp_path)}
     done = run([str(untouched / "scripts/test.sh")], untouched, env=env)
-    assert_one_line(done, 1, "apt install python3-venv")
+    assert_one_line(done, 1, f"apt install python3.{sys.version_info.minor}-venv")
 
 
 def run_without_network(clone: Path) -> Finished:

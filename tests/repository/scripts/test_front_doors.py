@@ -1,6 +1,5 @@
-"""The front doors in a clone that has only grpcio and protobuf, or too old a Python."""
+"""The front doors in a clone that has only grpcio and protobuf."""
 
-import ast
 import os
 import sys
 from contextlib import closing
@@ -154,17 +153,6 @@ def test_embedded_node_falls_back_only_through_its_front_door(bare, tmp_path):
     assert (done.stdout, done.stderr.count(FIX)) == ("1\n", 1)
     assert "ModuleNotFoundError" in embed("raftkv").stderr
     assert "ModuleNotFoundError" in embed("raft_node", MONITORING_LISTEN=other).stderr
-
-
-@pytest.mark.parametrize("door", DOORS)
-def test_old_python_is_told_which_one_is_needed(door, tmp_path):
-    done = python(customized(tmp_path, "sys.version_info = (3, 9, 2)"), door)
-    assert_one_line(done, 1, f"needs Python 3.10 or newer, but {sys.executable} is Python 3.9")
-
-
-@pytest.mark.parametrize("name", [*DOORS, "raftkv/__init__.py", "raftkv/version.py", "raftkv/front_door.py"])
-def test_files_before_that_check_have_the_syntax_of_old_pythons(name):
-    assert "__future__" not in ast.dump(ast.parse((ROOT / name).read_text("utf-8"), feature_version=(3, 7)))
 
 
 @slow_test

@@ -1,0 +1,47 @@
+"""Ends a program on a Python that is too old, with a command that installs a newer one. Programs import it first.
+
+pip checks the version of an installed package, but not that of a clone. Python 3.6 has to get as far as this check, so
+this file and __init__.py keep to its syntax.
+"""
+
+__lazy_modules__ = ["shlex", "shutil"]
+
+import os
+import shlex
+import shutil
+import sys
+
+_OLDEST = (3, 15)
+
+
+def _uv_command() -> str:
+    """Return a command that runs uv on this machine, as `uv_command` in scripts/internal/lib.sh does."""
+    if shutil.which("uv"):
+        return "uv"
+    if shutil.which("pipx"):
+        return "pipx run uv"
+    if shutil.which("apt-get"):
+        sudo = "sudo " if os.geteuid() else ""
+        return f"{sudo}apt-get update && {sudo}apt-get install -y pipx && pipx run uv"
+    return "curl -LsSf https://astral.sh/uv/install.sh | sh && ~/.local/bin/uv"
+
+
+def _advice(version: str) -> str:
+    if os.name == "nt":
+        return f"use `py -{version}`, which this installs: winget install Python.Python.{version}"
+    root = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
+    clone = shlex.quote(root)
+    if os.path.isdir(f"{root}/.venv/lib/python{version}"):
+        return f"run: . {clone}/.venv/bin/activate"
+    # Not .venv, which may be the user's own.
+    environment = f"{clone}/.venv-{version}"
+    return (
+        f"run: {_uv_command()} venv --seed --allow-existing --python {version} {environment} "
+        f"&& . {environment}/bin/activate && pip install -e {clone}"
+    )
+
+
+if sys.version_info < _OLDEST:
+    _wanted = "{}.{}".format(*_OLDEST)
+    _found = "{}.{}".format(*sys.version_info)
+    sys.exit(f"raftkv needs Python {_wanted} or newer, but {sys.executable} is Python {_found}; {_advice(_wanted)}")
