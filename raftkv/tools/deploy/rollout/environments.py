@@ -14,12 +14,6 @@ from raftkv.tools.console.program import Failed
 from raftkv.tools.deploy.rollout.package import RAFTKV, Package, Python
 
 _PACKAGES: Final = "/opt/raftkv/packages/"
-_OLDEST_MINOR: Final = 10
-_INSTALL_PYTHON: Final = {
-    "apt-get": "apt install python3-venv",
-    "dnf": "dnf install python3.12",
-    "zypper": "zypper install python312",
-}
 
 
 class Environment(NamedTuple):
@@ -93,7 +87,7 @@ def choose_environment(package: Package, facts: Mapping[str, str]) -> Target:
         if each.name and each.python and each.provides(package):
             return _replacing(current, each.name, package, each.python)
     try:
-        python = _best_python(package, pythons, facts.get("installer", ""))
+        python = _best_python(package, pythons, facts.get("python_installer", ""))
     except Failed:
         # The wheels fit no Python here, but they may have been built to repair another machine. If this machine already
         # runs the same raftkv, it keeps its installation, and the command does not fail.
@@ -116,12 +110,13 @@ def _best_python(package: Package, pythons: Sequence[Python], installer: str) ->
 
     In a tie the first one wins. The machine lists the node's own interpreter first, and then the system's.
     """
-    usable = [each for each in pythons if each.minor >= _OLDEST_MINOR and each.has_venv]
+    oldest = package.preferred_wheels()[RAFTKV].oldest_minor
+    usable = [each for each in pythons if each.minor >= oldest and each.has_venv]
     if not usable:
         found = ", ".join(dict.fromkeys(f"3.{each.minor}{' without venv' * (not each.has_venv)}" for each in pythons))
-        example = f", for example with `{_INSTALL_PYTHON[installer]}`" if installer in _INSTALL_PYTHON else ""
         raise Failed(
-            f"it needs Python 3.{_OLDEST_MINOR} or later with venv, but has {found or 'none'}; install one{example}"
+            f"it needs Python 3.{oldest} or later with venv, but has {found or 'none'}; "
+            f"run there as root: {installer} 3.{oldest}"
         )
     python = min(usable, key=lambda each: (len(package.required_misfits(each)), len(package.misfits(each))))
     if misfits := package.required_misfits(python):

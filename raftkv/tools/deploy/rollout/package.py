@@ -44,6 +44,8 @@ class Wheel(NamedTuple):
     platforms: list[str]
     requires: list[str]
     """The projects that it needs on every platform."""
+    oldest_minor: int
+    """The oldest Python that its `Requires-Python` allows: 15 for 3.15."""
     digest: str
     content: bytes
 
@@ -122,7 +124,10 @@ def _read_wheel(path: Path, name: re.Match[str], content: bytes) -> Wheel:
         raise WrongUsage(f"{path} is damaged; copy or build it again") from None
     requires = [project_name(each.decode()) for each in re.findall(rb"(?m)^Requires-Dist: ([\w.-]+)[^;\n]*$", metadata)]
     interpreters, abis, platforms = (each.split(".") for each in name.groups()[2:])
-    return Wheel(path.name, project_name(name[1]), name[2], interpreters, abis, platforms, requires, digest, content)
+    oldest = re.search(rb"(?m)^Requires-Python:.*>= *3\.(\d+)", metadata)
+    minor = int(oldest[1]) if oldest else 0
+    project = project_name(name[1])
+    return Wheel(path.name, project, name[2], interpreters, abis, platforms, requires, minor, digest, content)
 
 
 def _fits_platform(tag: str, python: Python) -> bool:

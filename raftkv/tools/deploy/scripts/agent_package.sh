@@ -6,22 +6,9 @@
 links=/opt/raftkv/bin packages=/opt/raftkv/packages
 programs="raftkv raftkv-etcd raftkv-node"
 
-# Prints the Pythons that a service can run, in the order of preference: the node's own, the system's, then the newest.
-find_pythons() {
-    {
-        printf '%s\n' "$(node_python)" "$links/python3" /usr/bin/python3
-        command -v python3 || :
-        echo "$PATH:/usr/local/bin" | tr : '\n' | while read -r each; do
-            printf '%s\n' "$each"/python3.[1-9][0-9] | sort -r
-        done
-    } | while read -r each; do readlink -e "$each" || :; done | grep -Ev '^/(home|root|tmp|var/tmp)/' || :
-}
-
 # Reports the Pythons and the environments, from which `raftkv apply` chooses the one that it wants.
 do_inspect() {
-    for each in apt-get dnf zypper; do
-        if command -v $each >/dev/null; then fact installer $each; fi
-    done
+    fact python_installer "$(python_installer)"
     set --
     if [ -n "$(linked_package)" ]; then
         set -- "$packages/$(linked_package)"

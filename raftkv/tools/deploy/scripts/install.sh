@@ -93,8 +93,8 @@ check_memory() {
 # The units name /opt/raftkv, and hide the home directories and /tmp from the node.
 find_programs() {
     program=$root/opt/raftkv/bin/raftkv-node
-    advice="install it with: python3 -m venv /opt/raftkv && /opt/raftkv/bin/pip install WHEEL"
     [ ! -x "$program" ] || return 0
+    advice="install it for Python 3.15 or later with: $(installation_command)"
     found=$(command -v raftkv-node) || fail "raftkv is not installed on this machine; $advice"
     found=$(readlink -f "$found")
     case ${found#"$root"/} in

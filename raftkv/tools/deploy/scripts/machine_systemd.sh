@@ -218,9 +218,47 @@ run_on_data() {
         -m raftkv.admin "$admin_command" "$(data_folder)" "$@"
 }
 
+# Prints the Pythons that a service can run, in the order of preference: the node's own, the system's, then the newest.
+find_pythons() {
+    {
+        printf '%s\n' "$(node_python)" /opt/raftkv/bin/python3 /usr/bin/python3
+        command -v python3 || :
+        echo "$PATH:/usr/local/bin" | tr : '\n' | while read -r each; do
+            printf '%s\n' "$each"/python3.[1-9][0-9] | sort -r
+        done
+    } | while read -r each; do readlink -e "$each" || :; done | grep -Ev '^/(home|root|tmp|var/tmp)/' || :
+}
+
+# Prints a command for root that takes a version, and installs that Python where a service can run it. Debian 12 and
+# Ubuntu 24.04 have no package of uv, and may lack curl.
+python_installer() {
+    first='' uv="pipx run uv"
+    if command -v uv >/dev/null; then
+        uv=uv
+    elif command -v pipx >/dev/null; then
+        :
+    elif command -v apt-get >/dev/null; then
+        first="apt-get update && apt-get install -y pipx && "
+    else
+        # shellcheck disable=SC2088 # the operator's shell expands it
+        first="curl -LsSf https://astral.sh/uv/install.sh | sh && " uv="~/.local/bin/uv"
+    fi
+    echo "umask 022 && ${first}UV_PYTHON_BIN_DIR=/usr/local/bin $uv python install --install-dir /opt/uv-python"
+}
+
+# Prints the command that installs raftkv, and first its Python if necessary. Without --clear, venv would keep the Python
+# of an earlier attempt.
+installation_command() {
+    python=$(find_pythons | while read -r each; do
+        "$each" -IB -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 15))' 2>/dev/null && echo "$each"
+    done | head -n 1)
+    first="umask 022"
+    [ -n "$python" ] || first="$(python_installer) 3.15" python=/usr/local/bin/python3.15
+    echo "$first && $python -m venv --clear /opt/raftkv && /opt/raftkv/bin/pip install WHEEL"
+}
+
 advice_on_program() {
     echo "if an upgrade of the operating system has replaced Python, run \`raftkv apply DIR --package WHEELS\`; otherwise,"
     echo "the service must be able to run raftkv and its Python: both must lie outside /root, /home and /tmp, and be" \
-        "readable by all (chmod -R a+rX /opt/raftkv); or: umask 022 && /usr/bin/python3 -m venv --clear /opt/raftkv" \
-        "&& /opt/raftkv/bin/pip install WHEEL"
+        "readable by all (chmod -R a+rX /opt/raftkv); or: $(installation_command)"
 }

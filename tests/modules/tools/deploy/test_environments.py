@@ -25,12 +25,13 @@ def python(minor, has_venv=True):
 def build(tmp_path):
     """Each build has other timestamps, and another description."""
 
-    def build_package(*names, code=""):
+    def build_package(*names, code="", oldest="3.10"):
         (folder := tmp_path / str(year := next(years))).mkdir()
         for name in names:
             project, version, _ = name.split("-", 2)
             info = f"{project}-{version}.dist-info"
-            files = {f"{project}/code.py": name + code, f"{info}/METADATA": f"Requires-Dist: grpcio>=1\n\n{year}"}
+            metadata = f"Requires-Python: >={oldest}\nRequires-Dist: grpcio>=1\n\n{year}"
+            files = {f"{project}/code.py": name + code, f"{info}/METADATA": metadata}
             with zipfile.ZipFile(folder / f"{name}.whl", "w") as wheel:
                 for file, text in {**files, f"{info}/RECORD": "\n".join([*files, "../../../bin/x", "x.pyc"])}.items():
                     wheel.writestr(zipfile.ZipInfo(file, (year, 1, 1, 0, 0, 0)), text)
@@ -48,7 +49,7 @@ def machine(*pythons, installed=None, name="1.5.0-earlier", runs=True):
         report["environments"] = [
             {"path": path, "python": report["pythons"][0] if runs else None, "projects": projects}
         ]
-    return {"inspection": json.dumps(report), "current": path, "installer": "dnf"}
+    return {"inspection": json.dumps(report), "current": path, "python_installer": "uv python install"}
 
 
 @pytest.mark.parametrize(
@@ -101,9 +102,17 @@ def test_first_supported_python_that_the_wheels_fit_is_chosen(wheels, minor, bui
     assert choose_environment(build(*wheels), facts).python == python(minor)
 
 
+def test_node_moves_to_the_python_that_its_new_release_requires(build):
+    facts = machine(python(12), python(15), installed=build(OWN))
+    target = choose_environment(build("raftkv-3.0.0-py3-none-any", oldest="3.15"), facts)
+    assert target.python == python(15)
+    assert "Python 3.12 -> 3.15" in target.changes
+
+
 def test_refusal_names_the_machines_python(build):
-    with pytest.raises(Failed, match=r"but has 3.9, 3.12 without venv; .* `dnf install"):
-        choose_environment(build(OWN), machine(python(9), python(12, has_venv=False)))
+    facts = machine(python(12), python(15, has_venv=False), installed=build(OWN))
+    with pytest.raises(Failed, match=r"needs Python 3.15 .* has 3.12, 3.15 without venv; .*: uv python install 3.15$"):
+        choose_environment(build("raftkv-3.0.0-py3-none-any", oldest="3.15"), facts)
     with pytest.raises(Failed, match=f"it has Python 3.13 .*, but {FOR_14}.whl is for another Python"):
         choose_environment(build(OWN, FOR_14, code="a fix"), machine(python(13), installed=build(OWN)))
 
