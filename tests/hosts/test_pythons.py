@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.harness.hosts.cache import dependencies, other_python, release, this_tree
+from tests.harness.hosts.cache import conda_python, dependencies, release, this_tree
 from tests.harness.hosts.manual import commands
 from tests.harness.hosts.writer import Writer
 from tests.hosts.test_apply import apply, follow, gather_wheels, set_common, steps_in
@@ -13,7 +13,7 @@ REPLACE_PYTHON = "mv /usr/bin/python3.13 ~; ln -sf /opt/python/bin/python3 /usr/
 
 
 def boot_with_python(cluster, number, version):
-    return cluster.boot_bare(number, [f"--bind-ro={other_python(version)}:/opt/python"])
+    return cluster.boot_bare(number, [f"--bind-ro={conda_python(version)}:/opt/python"])
 
 
 def gather_newer_wheels(cluster, program):

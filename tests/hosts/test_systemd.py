@@ -6,6 +6,7 @@ import shutil
 
 import pytest
 
+from tests.harness.hosts.cache import PYTHON_LINK
 from tests.harness.hosts.manual import commands
 from tests.support.long_tests import long_test
 from tests.support.processes import ROOT
@@ -26,8 +27,8 @@ def refusal(cluster):
 @pytest.mark.parametrize(
     "make_venv",
     [
-        pytest.param("cp /usr/bin/python3 ~ && ~/python3 -m venv", id="Python in the home of root"),
-        pytest.param("umask 077 && python3 -m venv", id="umask 077"),
+        pytest.param("cp -a /usr/local/lib/conda ~ && ~/conda/bin/python3 -m venv", id="Python in the home of root"),
+        pytest.param(f"umask 077 && {PYTHON_LINK} -m venv", id="umask 077"),
     ],
 )
 def test_program_that_the_service_cannot_run_is_refused_with_the_fix(cluster, make_venv):
@@ -37,7 +38,8 @@ def test_program_that_the_service_cannot_run_is_refused_with_the_fix(cluster, ma
     host.run("/opt/raftkv/bin/raftkv-node --version")
     said = refusal(cluster)
     assert "outside /root" in said
-    host.run(re.search(r"chmod .*? /opt/raftkv", said)[0] + "; ln -sf /usr/bin/python3 /opt/raftkv/bin")
+    host.run(re.search(r"chmod .*? /opt/raftkv", said)[0])
+    host.run(f"rm /opt/raftkv/bin/python*; {PYTHON_LINK} -m venv --without-pip /opt/raftkv")
     cluster.install()
 
 
@@ -48,7 +50,7 @@ def test_program_on_the_path_is_linked_unless_the_unit_would_hide_it(cluster):
     cluster.prepare(size=1)
     host = cluster[1]
     move("/opt/raftkv", "/home/venv")
-    assert "python3 -m venv /opt/raftkv" in refusal(cluster)
+    assert "python3.15 -m venv --clear /opt/raftkv" in refusal(cluster)
     move("/home/venv", "/usr/local/venv")
     cluster.install()
     assert host.run("readlink /opt/raftkv/bin/raftkv") == "/usr/local/venv/bin/raftkv\n"

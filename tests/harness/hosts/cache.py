@@ -1,7 +1,7 @@
 """Builds the hosts' system and raftkv's installations for them, and keeps these in ~/.cache/raftkv/hosts.
 
-A host's disk is an overlay of three cached layers: Debian, a venv with the dependencies, and raftkv. So a change of the
-source costs one wheel and one run of pip, however many hosts there are.
+A host's disk is an overlay of four cached layers: Debian, Python, a venv with the dependencies, and raftkv. So a change
+of the source costs one wheel and one run of pip, however many hosts there are.
 """
 
 import fcntl
@@ -22,7 +22,9 @@ from tests.support.releases import LAST_RELEASE, ROOT, program_of
 HERE = Path(__file__).parent
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "raftkv/hosts"
 APT = "apt-get", "-qq", "-o", "DPkg::Lock::Timeout=600"
-_HOSTS_PYTHON = "3.13"
+PYTHON = "3.15"
+"""The version that the hosts have beside Debian's older one."""
+PYTHON_LINK = f"/usr/local/bin/python{PYTHON}"
 _TOOLS = {"mmdebstrap": "mmdebstrap", "systemd-nspawn": "systemd-container", "ip": "iproute2", "ssh": "openssh-client"}
 _SOURCES = (
     "raftkv",
@@ -83,8 +85,18 @@ def install_tools():
 
 @cache
 def base():
+    """The layers of a host without raftkv. The uppermost comes first."""
+
+    def add_python(place):
+        link = place / PYTHON_LINK.lstrip("/")
+        execute("mkdir", "-p", link.parent, place / "usr/local/lib")
+        execute("cp", "-a", python, place / "usr/local/lib/conda")
+        link.symlink_to(f"../lib/conda/bin/{link.name}")
+
     script = HERE / "base.sh"
-    return cached("base", script.read_text(), lambda place: execute(script, place, error=NoHosts))
+    python = conda_python(PYTHON)
+    debian = cached("base", script.read_text(), lambda place: execute(script, place, error=NoHosts))
+    return cached("interpreter", python, add_python), debian
 
 
 @dataclass(frozen=True)
@@ -116,10 +128,10 @@ def release(commit=LAST_RELEASE):
 
 
 @cache
-def other_python(version):
+def conda_python(version):
     """A Python from conda-forge, which also runs at another path."""
     if not shutil.which("micromamba"):
-        raise NoHosts("another Python for the test hosts needs micromamba")
+        raise NoHosts("test hosts need micromamba, which installs their Python")
     create = "micromamba", "create", "-qy", "-c", "conda-forge", f"python={version}", "--prefix"
     return cached("python", version, lambda place: execute(*create, place / "env", error=NoHosts)) / "env"
 
@@ -144,13 +156,13 @@ def _program(inputs, unpack):
         _pip("wheel", "--no-deps", "--wheel-dir", place, place / "source")
 
     def install_dependencies(place):
-        _pip("download", "--python-version", _HOSTS_PYTHON, "--only-binary", ":all:", "--dest", place, wheel)
+        _pip("download", "--python-version", PYTHON, "--only-binary", ":all:", "--dest", place, wheel)
         (place / wheel.name).unlink()
-        _layer(place, f"python3 -m venv /opt/raftkv && {install}", base())
+        _layer(place, f"{PYTHON_LINK} -m venv /opt/raftkv && {install}", *base())
 
     def install_raftkv(place):
         shutil.copy(wheel, place)
-        _layer(place, install, venv, base())
+        _layer(place, install, venv, *base())
 
     install = "/opt/raftkv/bin/pip install --no-cache-dir --no-index /mnt/*.whl"
     [wheel] = cached("wheel", inputs, build_wheel).glob("*.whl")

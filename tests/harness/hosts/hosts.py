@@ -144,7 +144,7 @@ class Host(Computer):
         self.prepare("/etc/hostname", f"host{self.number}\n")
         execute("mkdir", "-p", self.directory / "work", self.directory / "top")
         execute(*network.command("connect", self.number))
-        layers = ":".join(map(str, [*(program.layers if program else ()), base()]))
+        layers = ":".join(map(str, [*(program.layers if program else ()), *base()]))
         command = network.command("admin", *network.command("supervise", self.number, layers, *flags))
         self._supervisor = network.spawn(command, console)
         self._wait_for_boot()
