@@ -16,6 +16,7 @@ import tempfile
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import batched
 from pathlib import Path
 from typing import Final
 
@@ -38,10 +39,8 @@ def fill(cluster: StandaloneCluster, megabytes: float) -> int:
     """Write so many megabytes. Returns the number of keys."""
     keys = int(megabytes * 1e6) // (_VALUE_BYTES + 16)
     with cluster.client(timeout=60.0) as client:
-        for first in range(0, keys, _BATCH):
-            futures = [
-                client.set_async(f"fill-{n:010}", b"x" * _VALUE_BYTES) for n in range(first, min(first + _BATCH, keys))
-            ]
+        for numbers in batched(range(keys), _BATCH):
+            futures = [client.set_async(f"fill-{n:010}", b"x" * _VALUE_BYTES) for n in numbers]
             for future in futures:
                 future.result()
     return keys

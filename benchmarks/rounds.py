@@ -6,6 +6,7 @@ import subprocess
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from itertools import batched
 from pathlib import Path
 from typing import Final
 
@@ -88,7 +89,7 @@ def count_missing(client: Client, acknowledged: Sequence[int], value_bytes: int)
     """How many keys lack their value, if each caller of the work `set` has written so many."""
     keys = [key(prefix_of(caller), i) for caller, count in enumerate(acknowledged) for i in range(count)]
     written, missing = value("v", value_bytes), 0
-    for first in range(0, len(keys), _READS_IN_FLIGHT):
-        reads = [client.get_async(name) for name in keys[first : first + _READS_IN_FLIGHT]]
+    for some in batched(keys, _READS_IN_FLIGHT):
+        reads = [client.get_async(name) for name in some]
         missing += sum(read.result() != written for read in reads)
     return missing

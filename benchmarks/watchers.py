@@ -13,6 +13,7 @@ import sys
 import tempfile
 import time
 from contextlib import AsyncExitStack
+from itertools import batched
 from pathlib import Path
 from typing import Any, Final
 
@@ -97,8 +98,8 @@ async def measure(cluster: StandaloneCluster, node: StandaloneNode, count: int, 
     async with AsyncExitStack() as stack:
         watchers = Watchers(node.address, stack)
         await watchers.watch([create(b"\0", b"\0")], reads=False)
-        for first in range(0, count, _WATCHES_PER_STREAM):
-            await watchers.watch([create(key(i)) for i in range(first, min(first + _WATCHES_PER_STREAM, count))])
+        for numbers in batched(range(count), _WATCHES_PER_STREAM):
+            await watchers.watch([create(key(i)) for i in numbers])
         opened = memory_mb(node.pid)
         client = await stack.enter_async_context(AsyncClient(cluster.addresses, timeout=30.0))
         await write(client, count, rate, 1.0)  # warm up

@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from itertools import batched
 from typing import Final, NamedTuple
 
 from raftkv import Error
@@ -68,6 +69,6 @@ def median_run[Run](runs: Sequence[Run], ratio_of: Callable[[Run], float]) -> Ru
 def cell(turns: Sequence[Turn]) -> str:
     """The ratio and both rates of the median run. Each run has four turns, in the order A B B A."""
     rates = [turn.rate for turn in turns]
-    runs = [((rates[i] + rates[i + 3]) / 2, (rates[i + 1] + rates[i + 2]) / 2) for i in range(0, len(rates), 4)]
+    runs = [((a1 + a2) / 2, (b1 + b2) / 2) for a1, b1, b2, a2 in batched(rates, 4)]
     first, second = median_run(runs, lambda run: ratio(*run))
     return f"**{ratio(first, second):.2f}x** {first:,.0f} / {second:,.0f}"

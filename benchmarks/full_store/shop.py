@@ -57,9 +57,8 @@ class Shop:
         self._set_all((f"shop/sessions/{name}" for name in names), _TTL_S)
 
     def _set_all(self, keys: Iterable[str], ttl: int | None = None) -> None:
-        rest = iter(keys)
-        while writes := [self.admin.set_async(key, "1", ttl) for key in itertools.islice(rest, _IN_FLIGHT)]:
-            for write in writes:
+        for some in itertools.batched(keys, _IN_FLIGHT):
+            for write in [self.admin.set_async(key, "1", ttl) for key in some]:
                 write.result()
 
     def run_schedule(self, name: str) -> None:

@@ -45,8 +45,8 @@ def main(waiting: int, keys: int, blocked: int) -> None:
 
     puts = [_put(b"blocked", delay=0 if number else 3600) for number in range(blocked)]
     puts += [_put(next(ordering_keys)) for _ in range(waiting)]
-    for first in range(0, len(puts), 1000):
-        machine.run(*[Operation(*encode_arguments(each)) for each in puts[first : first + 1000]])
+    for some in itertools.batched(puts, 1000):
+        machine.run(*[Operation(*encode_arguments(each)) for each in some])
     machine.grant(1, 3600)
     gc.freeze()
     for _ in sys.stdin:

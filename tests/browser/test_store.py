@@ -4,6 +4,7 @@ import json
 import os
 import socket
 import threading
+from itertools import batched
 
 import pytest
 
@@ -452,8 +453,8 @@ def test_million_keys_are_read_a_page_at_a_time(single, new_page):
     """Half of them in one folder, the others in 500 folders."""
     keys = [*(f"flat/{n:06}" for n in range(500_000)), *(f"deep/{n // 1000:03}/{n:06}" for n in range(500_000))]
     with single.client(timeout=120) as client:
-        for first in range(0, len(keys), 10_000):
-            for future in [client.set_async(key, "v") for key in keys[first : first + 10_000]]:
+        for some in batched(keys, 10_000):
+            for future in [client.set_async(key, "v") for key in some]:
                 future.result()
         page = open_page(new_page, single.nodes[0])
         page.run("performance.setResourceTimingBufferSize(1e5)")

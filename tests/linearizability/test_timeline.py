@@ -4,7 +4,7 @@ import random
 import re
 import xml.etree.ElementTree as ET
 from dataclasses import replace
-from itertools import pairwise
+from itertools import batched, pairwise
 
 import pytest
 
@@ -26,7 +26,7 @@ def pictures(history: list[Operation]) -> list[tuple[ET.Element, ET.Element]]:
     """The names and the timeline of each picture."""
     page = draw(check(history).violations)
     svgs = [ET.fromstring(svg) for svg in re.findall(r"<svg.*?</svg>", page, re.DOTALL)]
-    return list(zip(svgs[::2], svgs[1::2], strict=True))
+    return list(batched(svgs, 2, strict=True))
 
 
 def texts(element: ET.Element, path: str = ".//text") -> list[str]:

@@ -5,6 +5,7 @@ process cannot tell which, so it keeps two times: it goes by the earlier one unt
 """
 
 from datetime import datetime, timedelta, tzinfo
+from itertools import batched
 from typing import Final, NamedTuple
 
 from raftkv import Absent, Client, NotApplied, Put, Unchanged
@@ -69,7 +70,7 @@ class RunStore:
 
     def read(self, names: list[str]) -> list[LastRun | None]:
         values = self._client.get_many([self._key(kind, name) for name in names for kind in ("runs", "details")])
-        return [_decode(time, details) for time, details in zip(values[::2], values[1::2], strict=True)]
+        return [_decode(time, details) for time, details in batched(values, 2, strict=True)]
 
     def write(self, name: str, run: LastRun, now: int) -> None:
         """Store the run, unless another leader has recorded a later one during a pause of this process."""

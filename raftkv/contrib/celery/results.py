@@ -5,6 +5,7 @@ import time
 from collections import UserList
 from collections.abc import Callable, Sequence
 from contextvars import ContextVar
+from itertools import batched
 from typing import Any, Final
 
 from celery import exceptions, states
@@ -77,8 +78,8 @@ class Backend(KeyValueStoreBackend):
 
     def mget(self, keys: Sequence[bytes]) -> list[bytes | None]:
         values = []
-        for start in range(0, len(keys), _READ_AT_ONCE):
-            values += call(self.client.get_many, [self.prefix + key for key in keys[start : start + _READ_AT_ONCE]])
+        for some in batched(keys, _READ_AT_ONCE):
+            values += call(self.client.get_many, [self.prefix + key for key in some])
         return [*map(self._whole, keys, values, strict=True)]
 
     def _whole(self, key: bytes, value: bytes | None) -> bytes | None:
@@ -168,8 +169,7 @@ class Backend(KeyValueStoreBackend):
 
     def keep_through_outages(self, keys: Sequence[bytes]) -> None:
         """Let the time to live of these keys and their pieces stand still while the cluster is down."""
-        for start in range(0, len(keys), _READ_AT_ONCE):
-            some = keys[start : start + _READ_AT_ONCE]
+        for some in batched(keys, _READ_AT_ONCE):
             names = [self.prefix + key for key in some]
             for key, value in zip(some, call(self.client.get_many, names), strict=True):
                 names += pieces.keys(self._pieces_of(key), value)

@@ -14,9 +14,9 @@ sessions in the database.
 import math
 import pickle
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import wraps
-from itertools import islice
+from itertools import batched
 from typing import Any, Final, cast
 
 from asgiref.sync import sync_to_async
@@ -29,6 +29,7 @@ from raftkv.contrib.django.cache_quota import keep_quota, prefix_of
 from raftkv.contrib.django.checks import SENTRY_HINT, SENTRY_PROBLEM, breaks_sentry
 
 _STEP_KEYS: Final = 500
+"""The keys that are sent at once. The calls of other clients would queue behind a hundred thousand."""
 _TOO_LARGE: Final = "RESOURCE_EXHAUSTED", "INVALID_ARGUMENT"
 _SESSION: Final = re.compile(r"django\.contrib\.sessions\.cache(?!d_db)")
 """Matches the start of the key of a session whose only copy is in the cache."""
@@ -42,14 +43,6 @@ def _is_counter(value: Any) -> bool:
 
 def _pickled(value: Any) -> bytes:
     return _COUNTER % value if _is_counter(value) else pickle.dumps(value)
-
-
-def _in_steps(items: Iterable[Any]) -> Iterator[list[Any]]:
-    """Yield the items in lists of `_STEP_KEYS`. If a hundred thousand keys were sent at once, the calls of other
-    clients would queue behind them."""
-    rest = iter(items)
-    while some := list(islice(rest, _STEP_KEYS)):
-        yield some
 
 
 def _in_outage[Method: Callable[..., Any]](
@@ -199,7 +192,7 @@ class Cache(BaseCache):
     @_in_outage(lambda keys, version=None: {})
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         keys = list(keys)
-        steps = _in_steps(self._key(key, version) for key in keys)
+        steps = batched((self._key(key, version) for key in keys), _STEP_KEYS)
         found = [data for some in steps for data in self._client.get_many(some)]
         return {key: pickle.loads(data) for key, data in zip(keys, found, strict=True) if data is not None}
 
@@ -212,7 +205,7 @@ class Cache(BaseCache):
             return []
         items = [(key, self._key(key, version), _pickled(value)) for key, value in data.items()]
         refused = []
-        for some in _in_steps(items):
+        for some in batched(items, _STEP_KEYS):
             for key, write in [(key, self._client.set_async(name, value, ttl=ttl)) for key, name, value in some]:
                 try:
                     write.result()
@@ -223,7 +216,7 @@ class Cache(BaseCache):
 
     @_in_outage()
     def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
-        for some in _in_steps(keys):
+        for some in batched(keys, _STEP_KEYS):
             for write in [self._client.delete_async(self._key(key, version)) for key in some]:
                 write.result()
 

@@ -21,7 +21,7 @@ import time
 from collections import Counter
 from collections.abc import Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, wait
-from itertools import islice
+from itertools import batched, islice
 from typing import Final
 
 from tests.harness.mutants.catalogue import MUTANTS, find
@@ -112,7 +112,7 @@ def _try(mutants: Sequence[Mutant], records: Records, jobs: int, seconds: float)
                     if sys.stderr.isatty():
                         print(f"  {len(verdicts)} of {len(mutants)}", end="\r", file=sys.stderr, flush=True)
             killers = sorted(records.unconfirmed({each.name: each for each in (*MUTANTS, *mutants)}.values()))
-            parts = [killers[i : i + _CONFIRMED_AT_ONCE] for i in range(0, len(killers), _CONFIRMED_AT_ONCE)]
+            parts = batched(killers, _CONFIRMED_AT_ONCE)
             wrong = "; ".join(filter(None, pool.map(confirm, parts)))
         except KeyboardInterrupt:
             print("interrupted: waiting for the mutants under way", file=sys.stderr)

@@ -5,6 +5,7 @@ import argparse
 import sys
 from collections import Counter
 from collections.abc import Sequence
+from itertools import batched
 from pathlib import Path
 
 from raftkv.compiling import IS_COMPILED
@@ -43,8 +44,8 @@ def validate(tlc: Tlc, seeds: range) -> bool:
     """Whether TLC accepts all runs, and enough has happened in them."""
     counts: Counter[str] = Counter()
     accepted = 0
-    for start in range(0, len(seeds), _BATCH):
-        recordings = [record(seed) for seed in seeds[start : start + _BATCH]]
+    for some in batched(seeds, _BATCH):
+        recordings = [record(seed) for seed in some]
         for size in sorted({recording.size for recording in recordings}):
             group = [recording for recording in recordings if recording.size == size]
             for recording, replayed in zip(group, tlc.replay(group), strict=True):

@@ -1,5 +1,6 @@
 """Correct and wrong solutions. Most are edits of the manual's "Raft on one page": old text, new text, and so on."""
 
+from itertools import batched
 from pathlib import Path
 
 LEARNING = Path(__file__).parents[3] / "docs/learning"
@@ -8,7 +9,7 @@ STYLES = {path.stem: path.read_text("utf-8") for path in sorted(Path(__file__).w
 
 
 def edited(*edits, source=ONE_PAGE):
-    for old, new in zip(edits[::2], edits[1::2], strict=True):
+    for old, new in batched(edits, 2, strict=True):
         assert source.count(old) == 1, old
         source = source.replace(old, new)
     return source

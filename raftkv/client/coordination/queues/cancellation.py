@@ -7,6 +7,7 @@ changed, each job of the group is read again and cancelled separately.
 
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from functools import partial
+from itertools import batched
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.client.coordination.queues.failure_records import delete_records
@@ -60,12 +61,12 @@ async def discard_jobs(store: RemoteStore, name: bytes, ids: Sequence[bytes]) ->
     """Delete the failed jobs with these ids, and return how many existed. The prefix of the failed jobs may also cover
     keys of other queues, which are left alone."""
 
-    async def discard(ids: list[bytes]) -> int:
+    async def discard(ids: Sequence[bytes]) -> int:
         count = await delete_jobs(ids)
         await delete_records(store, name, ids)
         return count
 
-    async def delete_jobs(ids: list[bytes]) -> int:
+    async def delete_jobs(ids: Sequence[bytes]) -> int:
         if len(ids) > 1:
             request = rpc.TxnRequest()
             for id in ids:
@@ -79,7 +80,7 @@ async def discard_jobs(store: RemoteStore, name: bytes, ids: Sequence[bytes]) ->
         return bool(await store.apply(Code.DELETE, name + FAILED + id, b"", b""))
 
     own = [id for id in dict.fromkeys(ids) if is_failed_job(name, name + FAILED + id)]
-    return sum(await store.gather(map(discard, in_groups(own))))
+    return sum(await store.gather(map(discard, batched(own, GROUP))))
 
 
 async def _remove_pages(
@@ -98,10 +99,10 @@ async def _remove_pages(
 
 
 async def _cancel_page(store: RemoteStore, name: bytes, jobs: _KeysById) -> int:
-    async def cancel_each(ids: list[bytes]) -> int:
+    async def cancel_each(ids: Sequence[bytes]) -> int:
         return sum(await store.gather(cancel_job(store, name, id) for id in ids))
 
-    async def cancel_group(ids: list[bytes]) -> int:
+    async def cancel_group(ids: Sequence[bytes]) -> int:
         request = rpc.TxnRequest()
         for id in ids:
             _add_cancellation(request, name, id, jobs[id], taken.get(id))
@@ -114,7 +115,7 @@ async def _cancel_page(store: RemoteStore, name: bytes, jobs: _KeysById) -> int:
     if taken is None or priorities is None:
         return await cancel_each([*jobs])
     unheld = [id for id, job in jobs.items() if not _is_held(job, taken.get(id))]
-    return sum(await store.gather(map(cancel_group, in_groups(unheld))))
+    return sum(await store.gather(map(cancel_group, batched(unheld, GROUP))))
 
 
 async def _read_between(store: RemoteStore, prefix: bytes, first_id: bytes, last_id: bytes) -> _KeysById | None:
@@ -155,7 +156,3 @@ def _add_deletion(request: rpc.TxnRequest, key: bytes) -> None:
 
 def _by_id(prefix: bytes, keys: Sequence[KeyValue]) -> _KeysById:
     return {each.key.removeprefix(prefix): each for each in keys}
-
-
-def in_groups(items: list[bytes], size: int = GROUP) -> list[list[bytes]]:
-    return [items[begin : begin + size] for begin in range(0, len(items), size)]

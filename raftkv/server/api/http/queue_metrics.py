@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from heapq import heappop, heappush
+from itertools import batched
 from typing import Final, NamedTuple
 
 from raftkv.core.state.machine import StateMachine
@@ -33,7 +34,7 @@ class QueueReading(NamedTuple):
 def read_queues(server: Server) -> Iterator[QueueReading]:
     """Read the queues at the leader. Waits for the replica's lock, in steps between which other work goes on."""
 
-    def count(some: list[bytes], machine: StateMachine) -> list[QueueReading]:
+    def count(some: Iterable[bytes], machine: StateMachine) -> list[QueueReading]:
         time_ms = server.host.status().log_time_ms
         return [_read_queue(machine, name, time_ms) for name in some]
 
@@ -46,8 +47,8 @@ def read_queues(server: Server) -> Iterator[QueueReading]:
     if not server.host.status().serving or (names := server.read_locally(list_names)) is None:
         return
     yield QueueReading(wire.QueuesResponse.Queue())  # so "(others)" reports 0 between two short-lived queues
-    for start in range(0, len(names), _QUEUES_PER_STEP):
-        yield from server.read_locally(partial(count, names[start : start + _QUEUES_PER_STEP])) or ()
+    for some in batched(names, _QUEUES_PER_STEP):
+        yield from server.read_locally(partial(count, some)) or ()
 
 
 def _read_queue(machine: StateMachine, name: bytes, time_ms: int) -> QueueReading:

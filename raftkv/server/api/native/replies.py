@@ -1,6 +1,7 @@
 """Encodes the replies of the RPC ServeClientStream, and lists of keys."""
 
 from collections.abc import Iterator, Sequence
+from itertools import batched
 from typing import Final
 
 from raftkv.common.protocol.operations import ASK_AGAIN, DONE, FOUND, MISSING, REFUSED, Result
@@ -117,5 +118,5 @@ def _add_refusals(reply: wire.ClientReply, refused: Refusals) -> None:
 def encode_with_keys(keys: Sequence[bytes], reply: wire.ClientReply | wire.ServeClientReply) -> Iterator[bytes]:
     """Encode the reply with the keys as its field `values`, in pieces."""
     yield reply.SerializeToString()
-    for begin in range(0, len(keys), _KEYS_PER_PIECE):
-        yield type(reply)(values=keys[begin : begin + _KEYS_PER_PIECE]).SerializeToString()
+    for some in batched(keys, _KEYS_PER_PIECE):
+        yield type(reply)(values=some).SerializeToString()

@@ -8,7 +8,7 @@ caller.
 import threading
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
-from itertools import chain
+from itertools import batched, chain
 from math import inf
 from typing import Final
 
@@ -99,8 +99,8 @@ def _encode(head: rpc.LeaseLeasesResponse, chunks: list[Sequence[int]]) -> Itera
     """Yield the pieces of the response. Concatenating encoded messages concatenates their repeated fields."""
     yield head.SerializeToString()
     for ids in chunks:
-        for begin in range(0, len(ids), _IDS_AT_ONCE):
-            yield _response_with(ids[begin : begin + _IDS_AT_ONCE]).SerializeToString()
+        for some in batched(ids, _IDS_AT_ONCE):
+            yield _response_with(some).SerializeToString()
 
 
 def _response_with(ids: Iterable[int]) -> rpc.LeaseLeasesResponse:

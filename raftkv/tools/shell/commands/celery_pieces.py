@@ -2,11 +2,10 @@
 
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from itertools import product
+from itertools import batched, product
 from typing import Final
 
 from raftkv.client.client import Client
-from raftkv.client.coordination.queues.cancellation import in_groups
 from raftkv.client.errors import Error
 from raftkv.client.internal import run_on_store
 from raftkv.client.keys.transactions import Delete
@@ -48,7 +47,7 @@ async def _large_messages(store: RemoteStore, jobs_prefix: bytes, names: list[by
         return name if pointer and pointer[1] == name else None
 
     large: list[bytes] = []
-    for group in in_groups(names, _READ_AT_ONCE):
+    for group in batched(names, _READ_AT_ONCE):
         large += filter(None, await store.gather(map(name_if_large, group)))
     return large
 

@@ -12,6 +12,7 @@ import time
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from itertools import batched
 from typing import Any, Final, NamedTuple
 
 from raftkv.client.arguments import as_bytes, checked_ttl, range_of_prefix
@@ -191,8 +192,7 @@ class Import:
         try:
             existing = self._client.entry(counter.key)
             writes = range(existing.version if existing else 0, parts)
-            for first in range(0, len(writes), MAX_OPERATIONS):
-                some = writes[first : first + MAX_OPERATIONS]
+            for some in batched(writes, MAX_OPERATIONS):
                 for future in [self._client.set_async(counter.key, counter.value, ttl) for _ in some]:
                     future.result()
         except Error as error:

@@ -1,14 +1,14 @@
 """The commands QUEUES, JOBS, ENQUEUE, PAUSE, RESUME, CANCEL, FAILED, RETRY and DISCARD, for work queues."""
 
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from difflib import get_close_matches
-from itertools import chain
+from itertools import batched, chain
 from typing import Any, Final
 
 from raftkv.client.client import Client
-from raftkv.client.coordination.queues.cancellation import discard_failed, discard_jobs, in_groups
+from raftkv.client.coordination.queues.cancellation import GROUP, discard_failed, discard_jobs
 from raftkv.client.coordination.queues.failure_records import JobFailure, decode_record, delete_records
 from raftkv.client.coordination.queues.job_status import JobStatus, list_jobs
 from raftkv.client.coordination.queues.retrying import FailedJob, in_ordered_groups, retry_group
@@ -183,8 +183,8 @@ def retry(client: Client, name: bytes, *given: bytes, all: bool = False) -> int:
     with counting("jobs retried") as progress:
         jobs = _failed_revisions(client, name) if all else [(id, 0) for id in given]
         count = 0
-        for first in range(0, len(jobs), _RETRIED_AT_ONCE):
-            outcomes = _retry_page(client, name, jobs[first : first + _RETRIED_AT_ONCE])
+        for page in batched(jobs, _RETRIED_AT_ONCE):
+            outcomes = _retry_page(client, name, page)
             count += outcomes.count(True)
             errors = [each for each in outcomes if isinstance(each, Error)]
             if errors and (count or any(isinstance(each, OutcomeUnknown) for each in errors)):
@@ -196,7 +196,7 @@ def retry(client: Client, name: bytes, *given: bytes, all: bool = False) -> int:
         return count
 
 
-def _retry_page(client: Client, name: bytes, jobs: list[tuple[bytes, int]]) -> list[bool | Error]:
+def _retry_page(client: Client, name: bytes, jobs: Sequence[tuple[bytes, int]]) -> list[bool | Error]:
     """Retry jobs, and return the results and errors. Each job has its id, and the revision at which it has failed. If
     these are 0, the jobs are retried one by one."""
     queue = async_twin(client.queue(name))
@@ -222,7 +222,7 @@ def _retry_page(client: Client, name: bytes, jobs: list[tuple[bytes, int]]) -> l
 
     async def retry_groups(store: RemoteStore, groups: Iterable[list[FailedJob]]) -> list[bool | Error]:
         outcomes = await store.gather(retry_together(store, group) for group in groups)
-        await store.gather(delete_records(store, name, ids) for ids in in_groups(moved))
+        await store.gather(delete_records(store, name, ids) for ids in batched(moved, GROUP))
         return [*chain.from_iterable(outcomes)]
 
     if not jobs[0][1]:

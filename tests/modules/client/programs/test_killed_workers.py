@@ -6,6 +6,7 @@ import subprocess
 import sys
 from collections import Counter
 from contextlib import ExitStack
+from itertools import batched
 
 import pytest
 
@@ -70,8 +71,8 @@ class Workers(ExitStack):
 
 def fill(client, values):
     queue = client.queue("jobs")
-    for first in range(0, len(values), 100):
-        client.transaction(then=[queue.putting(value) for value in values[first : first + 100]])
+    for some in batched(values, 100):
+        client.transaction(then=[queue.putting(value) for value in some])
     return queue
 
 

@@ -2,6 +2,7 @@
 
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from itertools import batched
 from uuid import uuid4
 
 import pytest
@@ -20,8 +21,8 @@ def name():
 
 
 def put_jobs(client, queue, ids, **options):
-    for begin in range(0, len(ids), 50):
-        client.transaction(then=[queue.putting("", id=id, **options) for id in ids[begin : begin + 50]])
+    for some in batched(ids, 50):
+        client.transaction(then=[queue.putting("", id=id, **options) for id in some])
 
 
 def before_each(monkeypatch, method, action):

@@ -7,6 +7,7 @@ import urllib.request
 from base64 import b64decode
 from contextlib import closing
 from dataclasses import asdict
+from itertools import batched
 from unittest import mock
 
 import pytest
@@ -164,8 +165,8 @@ def test_age_of_a_job_grows_at_a_follower_of_an_idle_cluster_and_is_shown_withou
 def test_page_gets_the_queues_of_all_steps_in_order(cluster):
     names = [b"devices/%03d" % number for number in range(450)]
     with cluster.client() as client:
-        for first in range(0, len(names), 50):
-            client.transaction(then=[client.queue(name).putting(1) for name in names[first : first + 50]])
+        for some in batched(names, 50):
+            client.transaction(then=[client.queue(name).putting(1) for name in some])
     listed = [b64decode(queue["name"]) for queue in queues(cluster.leader())]
     assert [name for name in listed if name.startswith(b"devices/")] == names
 
