@@ -32,8 +32,8 @@ from tests.harness.nemesis.fleet import WORKERS, add_logins, closed_gate
 from tests.support.processes import ROOT, Cluster, free_addresses, wait_until
 from tests.support.secured_cluster import SecuredCluster
 
-Process = subprocess.Popen[str]
-Run = tuple[int, float, int]
+type Process = subprocess.Popen[str]
+type Run = tuple[int, float, int]
 """The worker, the time, and the process of its pool."""
 _KILLS = 4
 _FAULTS = "kill", "full quota", "pause", "renewal", "replacement", "leader"

@@ -33,7 +33,7 @@ from raftkv.tools.local.process import wait_until
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.standalone import StandaloneCluster, StandaloneNode
 
-Costs = dict[str, float]
+type Costs = dict[str, float]
 """What was measured, with its unit -> the cost."""
 
 _VALUE: Final = b"v" * 100
@@ -143,7 +143,7 @@ def clients(cluster: StandaloneCluster, count: int) -> Costs:
     return meter.costs
 
 
-Write = Callable[[bytes, bytes], Awaitable[object]]
+type Write = Callable[[bytes, bytes], Awaitable[object]]
 
 
 async def _connect_natively(address: str, stack: AsyncExitStack) -> Write:

@@ -9,7 +9,7 @@ from typing import Any
 
 from benchmarks.work import Work
 
-Row = dict[str, Any]
+type Row = dict[str, Any]
 """As `--json` writes it."""
 
 

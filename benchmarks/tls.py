@@ -27,7 +27,7 @@ from tests.support.standalone import StandaloneCluster
 _ROUNDS: Final = 15
 _IN_FLIGHT: Final = 200
 _VALUE: Final = "x" * 100
-Work = Callable[[], int]
+type Work = Callable[[], int]
 """Makes some calls, and returns how many."""
 
 

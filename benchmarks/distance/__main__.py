@@ -25,7 +25,7 @@ from tests.harness.nemesis import sandbox
 from tests.harness.nemesis.proxy import ProxiedNetwork
 from tests.harness.nemesis.switch import SwitchedNetwork
 
-Figures = Mapping[tuple[str, float, str], float | None]
+type Figures = Mapping[tuple[str, float, str], float | None]
 """By system, round trip and row; None: the system has failed."""
 
 

@@ -33,7 +33,7 @@ _EACH: Final = 4
 """The number of writers, and of readers."""
 _KEYS: Final = [f"hot/{number}" for number in range(10)]
 
-Run = dict[tuple[str, str], list[float]]
+type Run = dict[tuple[str, str], list[float]]
 """(call, system) -> latencies in milliseconds."""
 
 

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from raftkv import Error
 
-Call = Callable[[int], Awaitable[object]]
+type Call = Callable[[int], Awaitable[object]]
 """Takes the number of the caller, or of the item."""
 
 VALUE: Final = "v" * 100

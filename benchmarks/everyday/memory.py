@@ -10,7 +10,7 @@ from benchmarks.sizes.harness import three_nodes
 from raftkv import AsyncClient
 from tests.support.standalone import StandaloneCluster
 
-Write = Callable[[AsyncClient, int], Awaitable[object]]
+type Write = Callable[[AsyncClient, int], Awaitable[object]]
 
 _DAY_S: Final = 86_400
 _WAIT_S: Final = 120.0

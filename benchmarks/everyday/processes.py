@@ -23,7 +23,7 @@ WAIT_MS: Final = 30_000
 _HOT: Final = f"{APP}/hot"
 _VALUE: Final = b"x" * 200
 
-Send = Callable[..., Any]
+type Send = Callable[..., Any]
 """Calls a method of Redis' client, by its name."""
 
 

@@ -35,9 +35,9 @@ from tests.support.secured_cluster import SecuredCluster
 
 _ROUNDS: Final = 2
 """Of a run. In each, every system has two turns."""
-Run = Mapping[str, Turn]
+type Run = Mapping[str, Turn]
 """For each system, the medians of its turns, and all its failed calls."""
-System = Callable[[str, float], Turn]
+type System = Callable[[str, float], Turn]
 """Measures a row for so many seconds."""
 
 

@@ -27,7 +27,7 @@ from tests.support.secured_cluster import SecuredCluster
 TABLES: Final = library.TABLE, commands.TABLE, adapters.TABLE, rpcs.TABLE, rpcs.PAGES
 _IDLE_SHARE: Final = 0.04
 """A node that uses less than this share of a core has finished sorting and saving."""
-Costs = Mapping[str, float]
+type Costs = Mapping[str, float]
 """The name of a row -> milliseconds of CPU time."""
 
 

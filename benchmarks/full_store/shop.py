@@ -78,7 +78,7 @@ class Shop:
         return id
 
 
-Call = Callable[[Shop], object]
+type Call = Callable[[Shop], object]
 
 
 class Table(NamedTuple):

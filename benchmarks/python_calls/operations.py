@@ -25,9 +25,9 @@ _SETTINGS: Final = {"ELECTION_TIMEOUT": 1, "HEARTBEAT_INTERVAL": 0.1, "LEASE_DUR
 """With the default PATIENCE, the number of messages would depend on how busy the machine is."""
 _TIMEOUT_S: Final = 60.0
 _IDLE_S_PER_OPERATION: Final = 0.004
-Operation = Callable[[str], object]
+type Operation = Callable[[str], object]
 """Takes a new key."""
-Calls = dict[str, dict[str, float]]
+type Calls = dict[str, dict[str, float]]
 """Process -> function -> calls."""
 
 

@@ -18,7 +18,7 @@ from raftkv.common.protocol.addresses import AddressError, parse_members
 from raftkv.common.protocol.key_ranges import prefix_range
 from raftkv.common.protocol.operations import MAX_TTL_S
 
-Seconds = float | timedelta
+type Seconds = float | timedelta
 
 DEFAULT_ADDRESS = "127.0.0.1:50051"
 """Where `raftkv serve` listens. Not Final: tests replace it."""

@@ -18,7 +18,7 @@ from raftkv.client.base import BaseClient
 from raftkv.client.pipeline.awaiting import LoopDriver
 from raftkv.common.system.unpatched_clock import monotonic
 
-State = tuple[list[str], float, dict[str, Any]]
+type State = tuple[list[str], float, dict[str, Any]]
 
 _MAX_IDLE: Final = 4
 _IDLE_S: Final = 5.0

@@ -28,7 +28,7 @@ INCURABLE: Final = ("INVALID_ARGUMENT", "OUT_OF_RANGE", "ALREADY_EXISTS", "UNIMP
 _LASTING: Final = (*INCURABLE, "PERMISSION_DENIED", "UNAUTHENTICATED", "RESOURCE_EXHAUSTED")
 """The codes of errors that do not mean an outage. A full store is among them: it does not drain while its workers
 wait."""
-_Key = tuple[str, str | None]
+type _Key = tuple[str, str | None]
 """Identifies a shared client: a hash of its settings (which may include a password), and the URL of a test's cluster if
 that URL replaces the settings."""
 _clients: Final[dict[_Key, Client]] = {}

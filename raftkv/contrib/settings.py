@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from raftkv import Client, WrongValue
 
-Location = str | Iterable[str] | None
+type Location = str | Iterable[str] | None
 LOG: Final = logging.getLogger("raftkv.contrib")
 
 _OPTIONS: Final = sorted({*inspect.signature(Client).parameters, "password_file"} - {"addresses"})

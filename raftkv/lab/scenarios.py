@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from raftkv.lab.cluster import CRASHES, LOG, READS, Cluster, Step
 
-Steps = Iterator[Step]
+type Steps = Iterator[Step]
 
 
 class Scenarios:

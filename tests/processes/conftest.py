@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.processes import Cluster
 
-MakeCluster = Callable[..., Cluster]
+type MakeCluster = Callable[..., Cluster]
 
 _clusters: pytest.StashKey[list[Cluster]] = pytest.StashKey()
 

@@ -16,7 +16,7 @@ from tests.harness.simulation.simulation import Simulation, trace_of
 from tests.harness.simulation.world import Violation
 from tests.support.long_tests import long_test
 
-Scenario = Callable[[FaultContext, Member, Member], None]
+type Scenario = Callable[[FaultContext, Member, Member], None]
 
 PLANS = [
     replace(plan, faults=frozenset({Fault.LAGGING_FOLLOWER}), programs=())

@@ -19,7 +19,7 @@ from tests.harness.simulation.simulation import Simulation, trace_of
 from tests.harness.simulation.world import Violation
 from tests.support.long_tests import long_test
 
-Scenario = Callable[[FaultContext, Member], None]
+type Scenario = Callable[[FaultContext, Member], None]
 
 PLANS = [
     replace(plan, faults=frozenset({Fault.TRANSFER}))

@@ -59,8 +59,8 @@ from tests.support.fake_users import FakeUsers, abort
 from tests.support.processes import free_port
 from tests.support.state_driver import SETTINGS, Driver
 
-Context = Any
-Step = Callable[["FakeMember", ClientRequest, "FakeStream"], ClientReply | None]
+type Context = Any
+type Step = Callable[[FakeMember, ClientRequest, FakeStream], ClientReply | None]
 """The response to a request; None: none, or none yet."""
 
 _MAX_MESSAGE_BYTES = 8 << 20

@@ -53,7 +53,7 @@ from tests.support.raft_member import Fixed, Machine, Member, Packed, Response, 
 from tests.support.raft_story import show, tell_event
 from tests.support.snapshots import NoSaver, encoded, file_with
 
-Network = Callable[[Message], Sequence[float]]
+type Network = Callable[[Message], Sequence[float]]
 """After how many seconds each copy of a message arrives; none: it is lost."""
 
 

@@ -16,7 +16,7 @@ from raftkv.server.peers.transport.sender import PeerSender, SendingLimits
 from raftkv.wire import raft_pb2 as wire
 from tests.support.processes import free_port, wait_until
 
-Handler = Callable[[wire.AppendEntriesRequest, grpc.ServicerContext], wire.AppendEntriesReply]
+type Handler = Callable[[wire.AppendEntriesRequest, grpc.ServicerContext], wire.AppendEntriesReply]
 
 HEARTBEAT = AppendEntries(1, 2, 1, ORIGIN, (), 0, 0, round=1)
 BULK = AppendEntries(1, 2, 1, ORIGIN, (Entry(1, 1, EntryKind.TEXT, b"SET k v"),), 0, 0, round=2)

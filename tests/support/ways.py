@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 _LONG: Final = 60.0
 """Seconds. Every call ends by itself before that."""
 
-Text = str | bytes
+type Text = str | bytes
 
 
 class Futures(Client):

@@ -9,7 +9,7 @@ from raftkv.client.errors import NOT_DONE, WrongType, WrongValue
 
 type Functions[V] = tuple[Callable[[V], str | bytes], Callable[[bytes], V]]
 """A function that encodes a value, and one that decodes it."""
-Choice = Literal["json", "text"] | Functions[Any]
+type Choice = Literal["json", "text"] | Functions[Any]
 
 _NAMED: Final[dict[str, Functions[Any]]] = {
     "text": (str.encode, bytes.decode),

@@ -11,7 +11,7 @@ from raftkv.client.errors import NotApplied, OutcomeUnknown
 from raftkv.client.pipeline.calls import RequestOutcome
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
-ReadRange = Callable[[rpc.RangeRequest], Awaitable[rpc.RangeResponse]]
+type ReadRange = Callable[[rpc.RangeRequest], Awaitable[rpc.RangeResponse]]
 
 
 async def read_again(

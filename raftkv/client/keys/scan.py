@@ -27,7 +27,7 @@ _GROWTH: Final = 4
 """The most by which the number of keys grows from one page to the next, and by which it falls after a refusal."""
 _REPLACED: Final = "the cluster was replaced while its keys were read; try again"
 
-Read = Callable[[RangeRequest], Awaitable[RangeResponse]]
+type Read = Callable[[RangeRequest], Awaitable[RangeResponse]]
 
 
 class KeyScan:

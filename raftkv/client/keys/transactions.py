@@ -27,7 +27,7 @@ from raftkv.wire.etcd.rpc_pb2 import (
     TxnResponse,
 )
 
-Text = str | bytes
+type Text = str | bytes
 
 
 class HasId(Protocol):

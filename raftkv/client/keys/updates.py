@@ -23,7 +23,7 @@ from raftkv.client.store import RemoteStore
 from raftkv.common.system.unpatched_clock import monotonic
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 
-Change = Callable[[bytes | None], Text | None]
+type Change = Callable[[bytes | None], Text | None]
 """Takes the current value of a key, and returns the new one. None means that the key does not exist."""
 
 _LONGEST_TURN_S: Final = 1.0

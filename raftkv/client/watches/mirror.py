@@ -22,9 +22,9 @@ from raftkv.client.watches.feed import Event, Feed
 
 _LOG: Final = logging.getLogger(__name__)
 
-OnChange = Callable[[bytes, bytes | None], object]
+type OnChange = Callable[[bytes, bytes | None], object]
 """Takes a key and its value, or None if the key has been deleted."""
-_Items = dict[bytes | None, Any]
+type _Items = dict[bytes | None, Any]
 """Key -> value, and None -> the number of keys. One atomic `update` applies a whole transaction, so other threads never
 see a part of it. Since `update` can't delete, a deleted key has the value None for a moment."""
 

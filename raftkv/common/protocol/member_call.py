@@ -15,7 +15,7 @@ from raftkv.common.rpc.transports import OpenedStream as OpenedStream
 CONNECT_S: Final = 6.0
 """The timeout for connecting to a member that has just responded. A search for members has shorter ones."""
 
-Done = Callable[[bytes, RpcError], object]
+type Done = Callable[[bytes, RpcError], object]
 """Called with the last message of the response, and the status with which the call ended."""
 
 

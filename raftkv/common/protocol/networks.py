@@ -6,8 +6,8 @@ from typing import Final
 from raftkv.common.protocol.addresses import AddressError
 from raftkv.common.protocol.endpoints import split_list
 
-IpAddress = IPv4Address | IPv6Address
-Network = IPv4Network | IPv6Network
+type IpAddress = IPv4Address | IPv6Address
+type Network = IPv4Network | IPv6Network
 
 _NAMED: Final = {
     "loopback": "127.0.0.0/8 ::1",

@@ -120,7 +120,7 @@ def unpadded(flags: int, payload: bytes) -> bytes:
 
 # ---- unsent data -----------------------------------------------------------------------------------------------------
 
-Sent = Callable[[], None]
+type Sent = Callable[[], None]
 
 EARLY_BYTES: Final = 1 << 16
 """If no more than this many bytes are unsent, new data counts as sent at once."""

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from raftkv.common.rpc.frames import COMPRESSION_ERROR, ProtocolError
 
-Field = tuple[bytes, bytes]
+type Field = tuple[bytes, bytes]
 
 TABLE_BYTES: Final = 4096
 """The default limit on the size of the dynamic table."""
@@ -159,7 +159,7 @@ _SYMBOLS: Final = {
 }
 """Length in bits -> the bytes whose codes have this length. Their codes are consecutive numbers, in this order."""
 
-_Codes = dict[tuple[int, int], bytes]
+type _Codes = dict[tuple[int, int], bytes]
 """(length, code) -> the byte."""
 
 
@@ -178,7 +178,7 @@ def _codes() -> _Codes:
 _CODES: Final = _codes()
 
 
-_State = list[Any]
+type _State = list[Any]
 """A state of the decoder, that is, the bits of an incomplete code. The first 256 items have the transition for each
 next byte: the next state and the decoded text, or None until it is first needed. The last two items are the number of
 bits and their value. A list is the fastest structure for this."""

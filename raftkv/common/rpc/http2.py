@@ -91,7 +91,7 @@ class _Piece:
         self.sent = sent
 
 
-Event = tuple[int, Any, Any, bool]
+type Event = tuple[int, Any, Any, bool]
 """An event, as (kind, stream, value, whether the peer has ended the stream):
 
     HEADERS     stream, decoded headers, is_end             a new call, or the headers or trailers of a response

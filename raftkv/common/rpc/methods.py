@@ -24,11 +24,11 @@ from raftkv.common.rpc.loop import Loop
 from raftkv.common.rpc.messages import HEAD_BYTES
 from raftkv.compiling import mypyc_attr
 
-Run = Callable[[Callable[[], None]], None]
+type Run = Callable[[Callable[[], None]], None]
 """Runs a function in a worker thread."""
 _MAX_QUEUED: Final = 10_000
 """The most calls of a method that may wait for a thread, including cancelled ones."""
-Admit = Callable[[Call], None]
+type Admit = Callable[[Call], None]
 """Counts a new call, or raises RpcError to reject it."""
 
 

@@ -44,7 +44,7 @@ from raftkv.version import __version__
 if TYPE_CHECKING:
     from raftkv.common.rpc.tls.client import Connector
 
-Ended = Callable[[RpcError], None]
+type Ended = Callable[[RpcError], None]
 """Gets the status with which a call has ended. It may be a constant: raise only `status.new()`."""
 
 _NOT_CONNECTED: Final = socket.socket()

@@ -8,7 +8,7 @@ from raftkv.common.rpc.stream import Stream
 BUILTIN: Final = "builtin"
 GRPCIO: Final = "grpcio"
 TRANSPORTS: Final = BUILTIN, GRPCIO
-LoopStreamType = Callable[..., Stream]
+type LoopStreamType = Callable[..., Stream]
 
 
 class OpenedStream(Protocol):

@@ -41,7 +41,7 @@ _TEXTS: Final[dict[int | None, str]] = {
     errno.EHOSTUNREACH: "No route to host",
     errno.ESHUTDOWN: "the connection was closed",
 }
-_Events = list[tuple[int, int]]
+type _Events = list[tuple[int, int]]
 """Pairs of a descriptor and READABLE or WRITABLE."""
 
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 if TYPE_CHECKING:
     from concurrent.futures import ThreadPoolExecutor
 
-Fail = Callable[[BaseException], None]
+type Fail = Callable[[BaseException], None]
 
 HANDLER: Final[ContextVar[Fail | None]] = ContextVar("handler", default=None)
 """The handler for the threads that the calling code creates."""

@@ -52,8 +52,8 @@ else:
 
 __all__ = ["TaskBackend", "signals", "task_backends"]
 
-Record = dict[str, Any]
-Run = Callable[[Record, bool], None]
+type Record = dict[str, Any]
+type Run = Callable[[Record, bool], None]
 """A function that has the effect of `TaskBackend.run`, for example in another process."""
 _TIMES: Final = ("enqueued_at", "started_at", "last_attempted_at", "finished_at")
 _LONGEST_DELAY_S: Final = 3600

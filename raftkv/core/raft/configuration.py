@@ -154,7 +154,7 @@ class Bind:
         )
 
 
-Change = Add | Promote | Remove | Relocate | Bind
+type Change = Add | Promote | Remove | Relocate | Bind
 
 
 class ChangeRefused(Exception):

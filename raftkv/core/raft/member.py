@@ -239,7 +239,7 @@ class Leader:
             del self.removed[peer], self.progress[peer]
 
 
-Role = Follower | PreCandidate | Candidate | Leader
+type Role = Follower | PreCandidate | Candidate | Leader
 
 ROLE_NAMES: dict[type[Role], str] = {
     Follower: "follower",

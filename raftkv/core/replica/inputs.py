@@ -55,7 +55,7 @@ class Unknown:
     reason: str
 
 
-Outcome = Applied | Served | NotLeader | Refused | Unknown
+type Outcome = Applied | Served | NotLeader | Refused | Unknown
 
 
 @dataclass(frozen=True, slots=True)
@@ -215,7 +215,7 @@ class SnapshotRequest:
     """Gets each save for which the request has to wait. Called with the replica's lock held."""
 
 
-Input = (
+type Input = (
     Message
     | Write
     | Query

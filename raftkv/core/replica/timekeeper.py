@@ -18,7 +18,7 @@ from raftkv.core.state.deadlines.expiry import delays_behind_sweep, needs_sweep
 from raftkv.core.state.machine import StateMachine
 from raftkv.core.state.record import FLAGS_AT, TIMED_FLAGS, lease_of
 
-WallClocks = Callable[[], Mapping[int, tuple[float, float]]]
+type WallClocks = Callable[[], Mapping[int, tuple[float, float]]]
 """Returns, for the members that have responded lately, the least and the most seconds by which their wall clocks are
 ahead of the replica's `now`."""
 

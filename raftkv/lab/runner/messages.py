@@ -11,9 +11,9 @@ from raftkv.lab.part2 import interface as part2
 from raftkv.server.peers.membership import digest_of
 from raftkv.wire import raft_pb2 as wire
 
-WireRequest = wire.RequestVoteRequest | wire.AppendEntriesRequest
-WireReply = wire.RequestVoteReply | wire.AppendEntriesReply
-Method = Callable[[Any, grpc.ServicerContext], Any]
+type WireRequest = wire.RequestVoteRequest | wire.AppendEntriesRequest
+type WireReply = wire.RequestVoteReply | wire.AppendEntriesReply
+type Method = Callable[[Any, grpc.ServicerContext], Any]
 
 
 def service(request_vote: Method, append_entries: Method, serve_client: Method) -> grpc.GenericRpcHandler:

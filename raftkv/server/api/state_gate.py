@@ -82,7 +82,7 @@ _IS_LOCAL: Final[Mapping[str, Callable[[bytes], bool]]] = {
     "/etcdserverpb.Cluster/MemberList": lambda data: not rpc.MemberListRequest.FromString(data).linearizable,
 }
 """Path of a linearizable read -> whether a request makes it a local read."""
-NoteLimit = Callable[[str, AnyCall], None]
+type NoteLimit = Callable[[str, AnyCall], None]
 """A callback that reports a call which was refused with RESOURCE_EXHAUSTED before its request was read. Its arguments
 are the method's path and the call."""
 

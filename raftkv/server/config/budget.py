@@ -24,7 +24,7 @@ from raftkv.core.state.quotas.admission import reserve_for_results
 from raftkv.core.storage.storage import CACHE_BYTES
 from raftkv.server.config.fields import MIB, TIB
 
-Resource = Literal["memory", "disk"]
+type Resource = Literal["memory", "disk"]
 
 UNLIMITED: Final = 4 * TIB
 """The placeholder for an unknown size. It is above the range of every setting."""

@@ -103,7 +103,7 @@ def _protected_history(config: NodeConfig) -> int:
     return 0 if is_derived(config.min_history_bytes) else min(config.min_history_bytes, config.max_history_bytes)
 
 
-_Limits = Mapping[int, tuple[int, Resource]]
+type _Limits = Mapping[int, tuple[int, Resource]]
 """Voter -> the highest limit that it can hold, and the resource that bounds it. Some voters may be missing."""
 
 

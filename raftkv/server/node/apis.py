@@ -36,9 +36,9 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("raftkv")
 
-Diagnose = Callable[[], Future[dict[str, Any]]]
+type Diagnose = Callable[[], Future[dict[str, Any]]]
 """Begins the checks of DOCTOR for the web page. The future's result is their report, as a JSON object."""
-PageChecks = Callable[[Server], Diagnose]
+type PageChecks = Callable[[Server], Diagnose]
 """Creates a node's `Diagnose`. It is called when the page first asks for the report."""
 
 

@@ -27,7 +27,7 @@ from raftkv.server.waiting import BlockingCaller
 
 log = logging.getLogger("raftkv")
 
-_Steps = Generator[None]
+type _Steps = Generator[None]
 _FINISHED: Final = object()
 
 

@@ -24,7 +24,7 @@ from raftkv.core.replica.inquirer import Inquirer
 from raftkv.server.peers.registry import PeerRegistry
 from raftkv.server.peers.transport.confirm_stream import ConfirmSender
 
-Confirmed = Callable[[int], None]
+type Confirmed = Callable[[int], None]
 """Continues a read. Gets the term for `Query.confirmed_in`, which is 0 if the read needs a round of heartbeats."""
 
 UNUSED_S: Final = 60.0

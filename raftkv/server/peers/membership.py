@@ -20,7 +20,7 @@ from raftkv.server.peers.transport.conversion import MalformedMessage, WireReque
 from raftkv.version import __version__
 from raftkv.wire import raft_pb2 as wire
 
-PeerRequest = WireRequest | wire.InstallSnapshotRequest | wire.ConfirmRequest
+type PeerRequest = WireRequest | wire.InstallSnapshotRequest | wire.ConfirmRequest
 
 PROTOCOL: Final = 5
 """The version of the messages between members. It is increased only if a member would otherwise misunderstand a

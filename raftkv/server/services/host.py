@@ -12,7 +12,7 @@ from raftkv.core.state.store import Found
 from raftkv.server.peers.membership import Membership
 from raftkv.wire import raft_pb2 as wire
 
-RunInBackground = Callable[[Callable[[], None]], object]
+type RunInBackground = Callable[[Callable[[], None]], object]
 """Runs a function in another thread."""
 
 

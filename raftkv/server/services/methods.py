@@ -7,9 +7,9 @@ from raftkv.common.rpc.errors import RpcError
 from raftkv.compiling import mypyc_attr
 from raftkv.server.services.auth.callers import Caller
 
-Respond = Callable[[object], None]
+type Respond = Callable[[object], None]
 """Takes the response (a message or its encoded bytes), or an RpcError."""
-Method = Callable[[Any, Caller, Respond], object]
+type Method = Callable[[Any, Caller, Respond], object]
 """Takes a request, its caller and a `Respond`. Responds once, from any thread, or raises RpcError."""
 
 

@@ -14,7 +14,7 @@ from raftkv.server.services.auth.callers import Caller
 from raftkv.server.services.host import RunInBackground
 from raftkv.server.services.methods import Respond
 
-Step = Callable[[Respond], object]
+type Step = Callable[[Respond], object]
 """Begins something, and calls its argument once with the outcome, from any thread. It may raise RpcError instead."""
 type Steps[T] = Generator[Step, Any, T]
 

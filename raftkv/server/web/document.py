@@ -16,7 +16,7 @@ from typing import Any, Final, Literal
 from raftkv.server.web.moment import EVENT_KINDS
 from raftkv.server.web.paper import explanations
 
-Kind = Literal["node", "playground", "recording"]
+type Kind = Literal["node", "playground", "recording"]
 
 STYLES: Final = ("page.css", "explain.css")
 SCRIPTS: Final = (

@@ -28,7 +28,7 @@ _IF_UNREACHABLE: Final = (
 _KILL_WORKER: Final = "kill the worker with SIGKILL and start it again, since a warm shutdown would wait for the task"
 _TERMINATE: Final = "Celery's `terminate` discards the task, and works only with the pools prefork, gevent and eventlet"
 
-_Queues = Sequence[wire.QueuesResponse.Queue]
+type _Queues = Sequence[wire.QueuesResponse.Queue]
 
 
 def check_applications(view: ExaminedCluster) -> Iterator[Finding]:

@@ -27,7 +27,7 @@ PAUSE_S: Final = 1.0
 """The pause between two status calls to a member. The times in the two responses show how fast its clock runs."""
 _CLIENTS: Final = 100
 
-CallStatus = Callable[[int, StatusRequest], bytes]
+type CallStatus = Callable[[int, StatusRequest], bytes]
 """Calls `Status` of the member with an id, or raises RpcError."""
 
 

@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
-Action = Mapping[str, Any]
-Signatures = Mapping[str, Mapping[str, type]]
+type Action = Mapping[str, Any]
+type Signatures = Mapping[str, Mapping[str, type]]
 
 ON_CLUSTER: Final[Signatures] = {
     "kill": {"node": int},

@@ -16,7 +16,7 @@ from raftkv.core.state.text_commands import parse_text
 MAX_LETTERS: Final = 60
 _LABELS: Final = {EntryKind.NO_OP: "no-op", EntryKind.CONFIGURATION: "members"}
 
-Field = tuple[str, int | str, str]
+type Field = tuple[str, int | str, str]
 """A field of a message: its name, its value and its meaning."""
 
 

@@ -34,7 +34,7 @@ class _RequestRefused(Exception):
         self.status = status
 
 
-ShowCluster = Callable[[str, int, float | None], object]
+type ShowCluster = Callable[[str, int, float | None], object]
 
 
 class PageServer(ThreadingHTTPServer):

@@ -13,9 +13,9 @@ from raftkv.tools.shell.commands.clients import CLIENTS_SHOWN, PROCESSES_SHOWN
 from raftkv.tools.shell.commands.queues import FAILED_SHOWN, HOLDS_SHOWN, JOBS_SHOWN
 from raftkv.tools.shell.commands.transactions import CONDITIONS, OPERATIONS
 
-Table = Mapping[str, str]
+type Table = Mapping[str, str]
 """An action, an option or another term -> its meaning."""
-Details = Sequence[str | Table]
+type Details = Sequence[str | Table]
 """Paragraphs and tables."""
 
 EXAMPLE: Final = "Example: "

@@ -154,8 +154,10 @@ class Results(NamedTuple):
     revision: int
 
 
-Row = bytes | None | Entry | HeldLock | JobStatus | QueueRow | Quota | ScheduleStatus | NodeStatus | ClusterMember
-Value = str | bytes | None | int | Event | LockHolder | Results | Report | Usage | ClientList | Moment | Sequence[Row]
+type Row = bytes | Entry | HeldLock | JobStatus | QueueRow | Quota | ScheduleStatus | NodeStatus | ClusterMember | None
+type Value = (
+    str | bytes | int | Event | LockHolder | Results | Report | Usage | ClientList | Moment | Sequence[Row] | None
+)
 """The result of a command. "OK" and the help text are str; keys and values are bytes."""
 
 

@@ -52,7 +52,7 @@ _RESULT_TYPES: Final = {
     Kind.COMPARE_AND_SET: (bool,),
     Kind.TRANSACTION: (type(None),),
 }
-Pairs = tuple[tuple[bytes, bytes | None], ...]
+type Pairs = tuple[tuple[bytes, bytes | None], ...]
 """Keys and their values; None: the key does not exist."""
 
 

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from tests.harness.linearizability.history import Kind, Operation, Outcome
 from tests.harness.linearizability.search import Step, Undecided, Values
 
-_State = tuple[int, ...]
+type _State = tuple[int, ...]
 
 
 def connected(operations: Iterable[Operation]) -> list[list[Operation]]:

@@ -32,7 +32,7 @@ _PYTEST = (
 _NO_TESTS = 5
 """pytest's exit status when it has found none."""
 
-Report = Callable[[str], None]
+type Report = Callable[[str], None]
 """Takes the name of a test that has failed."""
 
 

@@ -11,7 +11,7 @@ from tests.harness.nemesis.lock_programs import Program
 from tests.harness.nemesis.network import Network
 from tests.support.processes import Cluster, Node
 
-Script = Generator[float, None, Any]
+type Script = Generator[float, None, Any]
 """Yields the seconds until it continues. Returns False if nothing happened, so that the fault does not count."""
 
 
@@ -71,4 +71,4 @@ class FaultContext:
                 node.start(wait=False)
 
 
-Fault = Callable[[FaultContext], Script]
+type Fault = Callable[[FaultContext], Script]

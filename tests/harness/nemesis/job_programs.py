@@ -16,7 +16,7 @@ _DRAIN_S: Final = 60.0
 """How long the jobs of dead programs may take to return."""
 _LATE_S: Final = 10.0
 """The manual allows a key about a second more than its time to live. The rest is for a busy machine."""
-Line = list[str]
+type Line = list[str]
 
 
 class JobPrograms:

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import asdict, dataclass
 from typing import IO, Any, Final, Protocol
 
-Pair = tuple[int, int]
+type Pair = tuple[int, int]
 """(from, to): node ids."""
 
 

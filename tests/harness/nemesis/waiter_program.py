@@ -23,7 +23,7 @@ _TTL: Final = 2
 _TIMEOUT_S: Final = 2.0
 """Of the client's calls. It is shorter than many faults."""
 _HOLD_S: Final = 1.0
-Done = Callable[[], None]
+type Done = Callable[[], None]
 
 
 def _hold(acquire: Callable[[], object], release: Callable[[], object], done: Done) -> None:

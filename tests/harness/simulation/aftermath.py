@@ -24,7 +24,7 @@ from tests.harness.simulation.member import Member
 from tests.harness.simulation.world import Violation
 from tests.support.machines import digest_of
 
-_History = tuple[Entry, ...]
+type _History = tuple[Entry, ...]
 """The entries that have led to a state."""
 
 

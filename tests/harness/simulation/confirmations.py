@@ -17,7 +17,7 @@ from tests.harness.simulation.world import World
 if TYPE_CHECKING:
     from tests.harness.simulation.member import Member
 
-Confirmed = Callable[[int], None]
+type Confirmed = Callable[[int], None]
 """Goes on with a read, given its `Query.confirmed_in`."""
 
 

@@ -21,7 +21,7 @@ from tests.harness.simulation.plan import Fault, Plan
 from tests.harness.simulation.snapshot_streams import ToFollower
 from tests.harness.simulation.world import World
 
-Packet = Any
+type Packet = Any
 """A message between members, a client's call or its response. The network does not look into it."""
 
 _REPLAYED = 24

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from raftkv.core.storage import Storage
     from tests.harness.simulation.member import Member
 
-_Job = Generator[None, None, SnapshotSaved | SnapshotFailed | None]
+type _Job = Generator[None, None, SnapshotSaved | SnapshotFailed | None]
 
 
 class SimulatedSaver:

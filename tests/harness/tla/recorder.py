@@ -41,7 +41,7 @@ from raftkv.core.raft.messages import (
 )
 from raftkv.core.raft.types import Entry
 
-Event = dict[str, Any]
+type Event = dict[str, Any]
 """Has a `kind` and a `member`; `Step` in Trace.tla says what else each kind has."""
 
 COUNTED = {"leader": "leaders", "truncation": "truncations", "snapshot installed": "snapshots"}

@@ -13,5 +13,5 @@ class Activity(NamedTuple):
     seconds: float = 0.0
 
 
-Reporter = Callable[[], Activity | None]
+type Reporter = Callable[[], Activity | None]
 """Returns the current activity, or None if it is unknown. The background thread calls it, so it must not block."""

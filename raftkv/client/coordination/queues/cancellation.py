@@ -29,7 +29,7 @@ deletion that the leader logs."""
 _PAGE: Final = 12 * GROUP
 """The jobs that are read and deleted together. Other clients wait while a member applies their transactions."""
 
-_KeysById = Mapping[bytes, KeyValue]
+type _KeysById = Mapping[bytes, KeyValue]
 
 
 async def cancel_job(store: RemoteStore, name: bytes, id: bytes) -> bool:

@@ -9,7 +9,7 @@ from raftkv.client.store import RemoteStore
 from raftkv.common.protocol.client_identity import show_process
 from raftkv.wire.raft_pb2 import JobsRequest, JobsResponse
 
-State = Literal["waiting", "delayed", "running", "failed"]
+type State = Literal["waiting", "delayed", "running", "failed"]
 _STATES: Final[dict[int, State]] = {
     JobsResponse.WAITING: "waiting",
     JobsResponse.DELAYED: "delayed",

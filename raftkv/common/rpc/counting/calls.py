@@ -18,7 +18,7 @@ from raftkv.common.rpc.errors import RpcError, no_effect
 from raftkv.common.rpc.sockets.accounts import Account
 from raftkv.common.system import timed_waits
 
-Handler = Callable[[bytes, AnyCall], None]
+type Handler = Callable[[bytes, AnyCall], None]
 """Processes the request of a call."""
 _MAX_WAITING_BYTES: Final = 64 << 20
 """The most bytes of requests that may wait for other calls to end."""

@@ -27,7 +27,7 @@ from raftkv.common.rpc.sockets.ports import SHARED
 from raftkv.common.rpc.sockets.sources import Source
 from raftkv.common.rpc.tls.names import Certificate
 
-_Response = tuple[bytes, Callable[[], None] | None]
+type _Response = tuple[bytes, Callable[[], None] | None]
 
 
 class GrpcioCall:

@@ -40,7 +40,7 @@ _LOOKUP_BURST: Final = 5
 """A name is looked up once in this interval on average, but this many times in a row after a pause."""
 BLOCKED: Final = "this process blocks the connection"
 
-SocketAddress = tuple[int, int, int, str, tuple[Any, ...]]
+type SocketAddress = tuple[int, int, int, str, tuple[Any, ...]]
 """An address, as `socket.getaddrinfo` returns it."""
 
 

@@ -159,7 +159,7 @@ class Pem(NamedTuple):
     certificate: bytes | None
 
 
-Note = Callable[[int, str], None]
+type Note = Callable[[int, str], None]
 """Gets a level of `logging`, and a line for the log."""
 
 

@@ -10,7 +10,7 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import Any, Final
 
-Certificate = Mapping[str, Any]
+type Certificate = Mapping[str, Any]
 """What `ssl.SSLSocket.getpeercert` returns."""
 NAME_KINDS: Final = ("CN:", "SAN:")
 

@@ -32,7 +32,7 @@ _COPIES: Final = 2
 _RANGE_RESPONSE: Final = 0x0A
 """The tag of the only field of a RangeStreamResponse."""
 
-Write = Callable[[bytes, Callable[[], None]], None]
+type Write = Callable[[bytes, Callable[[], None]], None]
 """Sends a piece, and then calls the function."""
 
 

@@ -8,7 +8,7 @@ from raftkv.common.protocol.metric_table import METRICS, UNTYPED
 from raftkv.common.system.control_characters import escape_controls
 from raftkv.core.storage.durations import Durations
 
-Series = float | Mapping[str, float]
+type Series = float | Mapping[str, float]
 """A single value, or a value for each result of `labels`."""
 
 

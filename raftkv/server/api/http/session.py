@@ -54,7 +54,7 @@ class HttpCaller:
         return self._headers.get(b"authorization", b"").decode("latin-1") if name == "authorization" else ""
 
 
-Headers = Sequence[tuple[str, str]]
+type Headers = Sequence[tuple[str, str]]
 _PREFLIGHT: Final = (
     ("Access-Control-Allow-Methods", "POST, GET, OPTIONS, PUT, DELETE"),
     ("Access-Control-Allow-Headers", "accept, content-type, authorization"),
@@ -125,8 +125,8 @@ class Response:
         self.session.send(self, h11.EndOfMessage())
 
 
-Handle = Callable[[HttpRequest, Response], None]
-Cors = Callable[[HttpRequest], Headers]
+type Handle = Callable[[HttpRequest, Response], None]
+type Cors = Callable[[HttpRequest], Headers]
 """Returns the CORS headers of the response to a request."""
 
 

@@ -43,7 +43,7 @@ _ONE_FIELD: Final = (
 _WRITE_UNKNOWN: Final = "whether the write was or will be applied is unknown"
 _NO_REQUEST: Final = wire.ServeClientRequest()
 
-Encode = Callable[[Any], wire.ServeClientReply | bytes]
+type Encode = Callable[[Any], wire.ServeClientReply | bytes]
 """Creates the response from the result of a read. May raise RpcError."""
 
 

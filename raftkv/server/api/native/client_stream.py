@@ -31,7 +31,7 @@ _LARGE_REQUEST_BYTES: Final = 256 << 10
 """A client gets WIDE_STREAM_WINDOW with its first request of this size or more. The usual flow-control window would
 leave a link with a long round trip idle."""
 
-Encode = Callable[[wire.ClientReply], Iterable[bytes]]
+type Encode = Callable[[wire.ClientReply], Iterable[bytes]]
 """Encodes a reply and its large parts, in pieces: protobuf would hold the interpreter's lock for too long."""
 
 

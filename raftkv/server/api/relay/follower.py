@@ -42,7 +42,7 @@ relays stay open for the response."""
 _CODES: Final = {code.value[0]: code for code in StatusCode}
 _KEEPALIVE_S: Final = 2.0
 
-Begin = Callable[[Call], Receiver]
+type Begin = Callable[[Call], Receiver]
 
 
 class Relays:

@@ -21,7 +21,7 @@ _EVENTS_S: Final = 3600.0
 """The window for rare events."""
 _STEPS: Final = 60
 
-Histograms = Mapping[str, Mapping[str, Durations]]
+type Histograms = Mapping[str, Mapping[str, Durations]]
 """A metric's name -> its labels -> the durations."""
 
 

@@ -25,7 +25,7 @@ from raftkv.wire import raft_pb2 as wire
 TIMEOUTS_IN_DOUBT: Final = 3
 """For how many timeouts a derived cluster waits for peers that do not respond, and an old cluster for its successor to
 elect a leader. With the default timeout, that is long enough for DNS to fall back to a second name server."""
-Responses = Mapping[str, wire.StatusReply]
+type Responses = Mapping[str, wire.StatusReply]
 """Address -> the status of the node at that address."""
 
 

@@ -20,7 +20,7 @@ from raftkv.wire import raft_pb2 as wire
 METHOD: Final = "/RaftNode/ControlStream"
 PING_INTERVAL_S: Final = 1.0
 
-Open = Callable[[str, Callable[[bytes], None], Ended, float], TimedStream]
+type Open = Callable[[str, Callable[[bytes], None], Ended, float], TimedStream]
 """Opens a stream. Takes the method, the functions for a message and for the end, and the silence timeout."""
 
 

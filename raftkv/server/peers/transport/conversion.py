@@ -27,9 +27,9 @@ from raftkv.server.peers.transport.append_format import append_request_from_wire
 from raftkv.wire import raft_pb2 as wire
 
 Request = AppendEntries | RequestVote | TimeoutNow
-Reply = AppendEntriesReply | RequestVoteReply | TimeoutNowReply
-WireRequest = wire.AppendEntriesRequest | wire.RequestVoteRequest | wire.TimeoutNowRequest
-WireReply = wire.AppendEntriesReply | wire.RequestVoteReply | wire.TimeoutNowReply
+type Reply = AppendEntriesReply | RequestVoteReply | TimeoutNowReply
+type WireRequest = wire.AppendEntriesRequest | wire.RequestVoteRequest | wire.TimeoutNowRequest
+type WireReply = wire.AppendEntriesReply | wire.RequestVoteReply | wire.TimeoutNowReply
 
 
 class MalformedMessage(ValueError):

@@ -17,9 +17,9 @@ _VALID_S: Final = 30.0
 changes."""
 _RENEW_AFTER_S: Final = 10.0
 
-Identify = Callable[[str, float, Callable[[bytes | None], None]], object]
+type Identify = Callable[[str, float, Callable[[bytes | None], None]], object]
 """Takes an address, a silence timeout, and a function that gets the id of the process there, as in probe.py."""
-Done = Callable[[str], None]
+type Done = Callable[[str], None]
 """Gets the reason to refuse the candidate; empty if there is none."""
 
 

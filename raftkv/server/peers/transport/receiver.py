@@ -48,9 +48,9 @@ from raftkv.server.peers.transport.probe import identify, seems_stopped
 from raftkv.server.waiting import BlockingCaller, Slot, time_to_wait
 from raftkv.wire import raft_pb2 as wire
 
-Settle = Callable[[AnyCall, type[Message], BaseException], None]
-Introduce = Callable[[wire.Introduction], wire.Introduction]
-Purpose = Literal["entries", "heartbeats", "snapshots"]
+type Settle = Callable[[AnyCall, type[Message], BaseException], None]
+type Introduce = Callable[[wire.Introduction], wire.Introduction]
+type Purpose = Literal["entries", "heartbeats", "snapshots"]
 
 _LONGEST_WAIT_S: Final = 30.0
 """The longest wait for the algorithm's reply to a unary call. A sender that gave up earlier would have to repeat the

@@ -23,10 +23,10 @@ FREE_VISITS: Final = 2
 MAX_FURTHER_VISITS: Final = 100_000
 """The most visits beyond the free ones, for all keys together."""
 
-_Range = tuple[bytes, bytes | None]
-_Visits = list[tuple[_Range, int]]
+type _Range = tuple[bytes, bytes | None]
+type _Visits = list[tuple[_Range, int]]
 """Disjoint ranges, and how often the keys of each are visited."""
-_Count = Callable[[bytes, bytes | None], int]
+type _Count = Callable[[bytes, bytes | None], int]
 """Returns the number of keys in a range."""
 
 

@@ -74,7 +74,7 @@ def _row(others: Rule | RpcError, *served: Kind, always: Mapping[Kind, Rule] = _
     return {**row, **dict.fromkeys(served, Rule.SERVE_UNLESS_LEADER_REQUIRED), **always}
 
 
-Verdict = Rule | RpcError
+type Verdict = Rule | RpcError
 TABLE: Final[Mapping[State, Mapping[Kind, Verdict]]] = {
     State.STARTING: _row(Rule.WAIT, Kind.STATUS),
     State.WAITING: _row(NOT_FOUNDED, Kind.STATUS),

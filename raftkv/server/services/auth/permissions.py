@@ -130,7 +130,7 @@ class Administer:
         return "do this without the role root"
 
 
-Permission = ReadKeys | WriteKeys | ReadLease | WriteLease | Administer
+type Permission = ReadKeys | WriteKeys | ReadLease | WriteLease | Administer
 """Something that a request needs the right to do. Its method `describe` returns a phrase for a denial, such as "read
 the key 'a'". The phrase contains only names that the request itself contains."""
 

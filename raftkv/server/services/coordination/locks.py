@@ -35,7 +35,7 @@ _TTL_S: Final = 60
 """The TTL of the lease that a call without a lease gets. It is renewed while the call waits."""
 _KEEP_ALIVE_S: Final = 20.0
 
-Send = Callable[[elections.LeaderResponse, Respond], None]
+type Send = Callable[[elections.LeaderResponse, Respond], None]
 """Sends a response, and calls its second argument when the client can take the next one."""
 
 

@@ -35,7 +35,7 @@ from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 
 LONGEST_WAIT_S: Final = 60.0
 
-Read = Callable[[Store | RangeCopy], Any]
+type Read = Callable[[Store | RangeCopy], Any]
 """Returns a response with a field `header`, or raises RpcError."""
 
 

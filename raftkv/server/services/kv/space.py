@@ -47,7 +47,7 @@ _NO_SPACE: Final = Result(Status.NO_SPACE)
 _FAILED_FOR_SPACE: Final = Result(Status.FAILED, NO_SPACE.number)
 _status_of: Final = attrgetter("status")
 
-_Items = Iterator[tuple[bytes, bytes]]
+type _Items = Iterator[tuple[bytes, bytes]]
 """Keys and their records."""
 
 

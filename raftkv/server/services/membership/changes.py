@@ -42,7 +42,7 @@ class SetSchemes:
     schemes: Schemes
 
 
-MemberChange = Add | Remove | Promote | SetSchemes
+type MemberChange = Add | Remove | Promote | SetSchemes
 
 
 class MemberChanges:

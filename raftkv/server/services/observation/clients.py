@@ -38,7 +38,7 @@ _CLIENTS_PER_KEY: Final = 8
 _MIN_SAMPLES: Final = 4
 """The fewest samples with which a key is listed as busy. A key with fewer may have been drawn by chance."""
 
-Origin = tuple[str, str, bytes, bytes]
+type Origin = tuple[str, str, bytes, bytes]
 """The user, the IP address, and the headers raftkv-client and user-agent."""
 
 

@@ -27,8 +27,8 @@ from raftkv.server.services.auth.callers import Caller
 from raftkv.server.services.failures import PERMISSION_DENIED
 from raftkv.server.services.host import Host
 
-Reasons = Mapping[int, str]
-Refusals = Mapping[int, RpcError]
+type Reasons = Mapping[int, str]
+type Refusals = Mapping[int, RpcError]
 """Position of an operation or a key -> why it is refused, in order."""
 _NEW_OPERATIONS: Final = codes_where(lambda row: row.version > OLDEST_VERSION)
 _REQUEST: Final = int(Code.REQUEST)

@@ -43,7 +43,7 @@ MAX_WAITING: Final = 5000
 entries are not applied yet."""
 _OPEN_SESSION: Final = encode_operations([Operation(Code.OPEN_SESSION)], 0, 0)
 
-Connect = Callable[[str, Callable[[bytes], None], Callable[[RpcError], None]], OpenedStream]
+type Connect = Callable[[str, Callable[[bytes], None], Callable[[RpcError], None]], OpenedStream]
 """Opens a stream of METHOD. Takes the address, and functions that receive a message and the stream's end."""
 
 

@@ -36,9 +36,9 @@ from raftkv.server.services.requests.large_takes import LargeTakes, bytes_to_tak
 from raftkv.server.services.requests.proposer import Done, Proposer
 from raftkv.server.services.requests.write_order import SingleWrite, WriteOrder
 
-Wanted = Literal["values", "values together", "existence", "times to live"]
+type Wanted = Literal["values", "values together", "existence", "times to live"]
 """What a read finds out about its keys. With "values together", all values are from one state."""
-Failure = RpcError | NotLeader | Unknown
+type Failure = RpcError | NotLeader | Unknown
 NOT_READ: Final = Found([], 0)
 """The result of a read that has read nothing, so that the client has to ask for all keys again."""
 _WITH_TTL: Final = codes_where(lambda row: "delay" in row.layout.kinds or {"key", "ttl"} <= row.layout.kinds.keys())

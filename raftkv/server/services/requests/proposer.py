@@ -43,9 +43,9 @@ from raftkv.wire.etcd.rpc_pb2 import ResponseHeader
 
 log = logging.getLogger("raftkv")
 
-Done = Callable[[Any], None]
+type Done = Callable[[Any], None]
 """Takes the outcome of a read or a write, or an RpcError. Called once, from any thread, and must not wait."""
-PendingWrite = tuple[Operation, int, int]
+type PendingWrite = tuple[Operation, int, int]
 """An operation, the number of the call that waits for it, and the auth revision under which it was allowed
 (`Caller.revision`)."""
 _MAX_OPERATIONS: Final = 500

@@ -9,9 +9,9 @@ from typing import Final
 
 from raftkv.core.state.etcd.ranges import NO_END
 
-Range = tuple[bytes, bytes]
+type Range = tuple[bytes, bytes]
 """The first key and the exclusive end, which may be NO_END."""
-_Bound = tuple[bool, bytes]
+type _Bound = tuple[bool, bytes]
 """Whether it is NO_END, and the key. So NO_END compares higher than all keys."""
 _RANDOM: Final = random.Random()
 """The source of the priorities, which affect no result."""

@@ -25,7 +25,7 @@ from raftkv.wire.raft_pb2 import StatusReply
 STILL_A_MEMBER: Final = "it is still a member"
 _PAUSE_S: Final = 0.3
 _MAX_NAMED: Final = 10
-_Check = Callable[[Machine, StatusReply, Survey], str]
+type _Check = Callable[[Machine, StatusReply, Survey], str]
 
 
 class Members:

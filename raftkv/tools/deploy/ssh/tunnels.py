@@ -26,7 +26,7 @@ from raftkv.tools.console.program import Failed
 from raftkv.tools.deploy.ssh.connections import Connection, Connections, SshFailed, spawn
 from raftkv.tools.doctor.remedies import commands_with_route
 
-Place = tuple[str, int]
+type Place = tuple[str, int]
 _PROBE_S: Final = 2.0
 _START_S: Final = 5.0
 """The time for starting ssh. It is added to the caller's timeout, which does not allow for that."""

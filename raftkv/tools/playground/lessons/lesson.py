@@ -45,7 +45,7 @@ class Result(NamedTuple):
     """The log index that the text refers to, which the page marks; 0 for none."""
 
 
-Steps = Iterator[Task | Wait | Result]
+type Steps = Iterator[Task | Wait | Result]
 
 
 class Lesson(NamedTuple):

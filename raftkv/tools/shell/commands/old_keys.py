@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 _REASONS: Final = {OldKey.LEASED: "of locks and other holders of leases", OldKey.EXPIRED: "whose time to live is over"}
 _OF_JOBS: Final = "of jobs (--jobs includes them)"
 
-OldKeyAt = tuple[OldKey, float]
+type OldKeyAt = tuple[OldKey, float]
 """A key, and the time from which its `ttl` counts, in seconds since the epoch."""
 
 

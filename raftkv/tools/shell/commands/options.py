@@ -10,7 +10,7 @@ from raftkv.common.system.units import parse_seconds
 from raftkv.tools.console.arguments import Parser, WrongUsage
 from raftkv.tools.console.words import UsageError, shown
 
-Options = Mapping[str, Callable[[str], Any] | None]
+type Options = Mapping[str, Callable[[str], Any] | None]
 """Name of the option -> function that parses its value, and may raise ValueError; None if the option has no value."""
 
 

@@ -14,7 +14,7 @@ from raftkv.core.state.machine import StateMachine
 from tests.harness.simulation.world import Violation, World
 from tests.support.machines import Record, record_of
 
-State = Mapping[bytes, Record]
+type State = Mapping[bytes, Record]
 REWRITTEN = b"rewritten/"
 """Keys with this prefix may get a value again. For others that shows a write that is applied twice."""
 

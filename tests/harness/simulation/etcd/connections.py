@@ -18,8 +18,8 @@ from tests.harness.simulation.network import Network
 from tests.harness.simulation.plan import Plan
 from tests.harness.simulation.world import World
 
-Action = Callable[[], None]
-Ended = Callable[[RpcError], None]
+type Action = Callable[[], None]
+type Ended = Callable[[RpcError], None]
 
 
 class Process(Protocol):

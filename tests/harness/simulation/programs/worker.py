@@ -25,7 +25,7 @@ from tests.harness.simulation.world import World
 _TIMEOUT_S = 10.0
 """Of the client's calls."""
 
-Take = Callable[..., Awaitable[bool]]
+type Take = Callable[..., Awaitable[bool]]
 
 
 class SimulatedClient(AsyncClient):

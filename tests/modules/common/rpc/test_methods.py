@@ -15,7 +15,7 @@ from raftkv.common.rpc.methods import BlockingStream, Methods
 from tests.support.bare_rpc import Serving, message, serving
 from tests.support.processes import wait_until
 
-Talk = Callable[[BlockingStream, Call], None]
+type Talk = Callable[[BlockingStream, Call], None]
 
 
 @pytest.fixture

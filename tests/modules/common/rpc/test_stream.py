@@ -26,7 +26,7 @@ from tests.support.processes import free_port, wait_until
 from tests.support.slow_link import slow_link
 from tests.support.stalling_proxy import stalling_proxy
 
-Ended = tuple[StatusCode, str]
+type Ended = tuple[StatusCode, str]
 DETAILS = "as you wish: 100 % größer"
 
 

@@ -21,7 +21,7 @@ from tests.support.machines import digest_of
 from tests.support.raft_cluster import Cluster
 from tests.support.raft_member import Member
 
-Link = tuple[int, int]
+type Link = tuple[int, int]
 
 TIMEOUT_S = 20.0
 """Seconds within which an election must have succeeded: some 25 tries."""

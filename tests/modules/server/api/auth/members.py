@@ -29,7 +29,7 @@ USERS = {"root": "root", "alice": "a", "bob": ""}
 """User -> its role."""
 _CONFIG = NodeConfig(election_timeout=10.0, heartbeat_interval=0.05, peer_timeout=10.0)
 """The leader stays the leader, also on a busy machine."""
-Setting = tuple[RequestKind, Message, bytes]
+type Setting = tuple[RequestKind, Message, bytes]
 
 
 def grant(role: str, key: bytes, end: bytes = b"", kind: int = 2) -> Setting:

@@ -26,7 +26,7 @@ from tests.support.long_tests import LONG
 
 LETTERS = "abcdefgh"
 READ, WRITE, BOTH = 0, 1, 2
-Part = tuple[int, int]
+type Part = tuple[int, int]
 """(READ or WRITE, number of the set)"""
 
 
