@@ -8,7 +8,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Self
 
 from benchmarks import ROOT
 from raftkv.tools.local.ports import ReservedPort
@@ -47,7 +47,7 @@ class Cluster(ABC):
         self._ports += [ReservedPort() for _ in range(MEMBERS)]
         return [port.address for port in self._ports[-MEMBERS:]]
 
-    def __enter__[AnyCluster: Cluster](self: AnyCluster) -> AnyCluster:
+    def __enter__(self) -> Self:
         try:
             self.start()
         except BaseException:

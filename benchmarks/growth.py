@@ -20,7 +20,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, ExitStack, contextmanager
 from multiprocessing.connection import Connection
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Self
 
 import grpc.aio
 
@@ -174,7 +174,7 @@ class _Group:
         self._process = context.Process(target=_run_group, args=arguments, daemon=True)
         self._process.start()
 
-    def __enter__(self) -> _Group:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:

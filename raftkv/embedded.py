@@ -13,7 +13,7 @@ from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
 from pathlib import Path
 from queue import SimpleQueue
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Self
 
 from raftkv.client.errors import Error
 from raftkv.common.protocol.addresses import canonical, check_reachable, parse_members
@@ -212,7 +212,7 @@ class RaftNode:
         if self.error is not None:
             raise OSError(f"node {self.id} has stopped by itself: {self.error}") from self.error
 
-    def __enter__(self) -> RaftNode:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:

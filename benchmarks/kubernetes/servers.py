@@ -6,7 +6,7 @@ import subprocess
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Final, Self
 
 from benchmarks.clusters import end, spawn
 from benchmarks.kubernetes.api import TIMEOUT_S, Api, Fault
@@ -60,7 +60,7 @@ class ControlPlane:
             SCHEDULER: {"kubeconfig": kubeconfig, "secure-port": 0, "leader-elect": "false"},
         }
 
-    def __enter__(self) -> ControlPlane:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:

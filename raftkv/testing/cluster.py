@@ -6,7 +6,7 @@ import sys
 import tempfile
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Self
 from urllib.parse import quote
 
 from raftkv.client.access.access import Access, make_access
@@ -169,7 +169,7 @@ class RaftCluster:
         if self._directory is not None:
             shutil.rmtree(self._directory, ignore_errors=True)
 
-    def __enter__(self) -> RaftCluster:
+    def __enter__(self) -> Self:
         self.start()
         return self
 

@@ -5,7 +5,7 @@ import subprocess
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Final, Self
 
 from raftkv.client.access.access import make_access
 from raftkv.client.client import Client
@@ -85,7 +85,7 @@ class StandaloneCluster(RaftCluster):
             settings = {"CLIENT_CERTS": "optional", **settings}
         write_config(self.config, settings)
 
-    def __enter__(self) -> StandaloneCluster:
+    def __enter__(self) -> Self:
         return self
 
     def close(self) -> None:

@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
-from typing import Final
+from typing import Final, Self
 
 from tests.support.processes import wait_until
 
@@ -77,7 +77,7 @@ class Strace:
             self._process.send_signal(signal.SIGINT)
         self._process.wait()
 
-    def __enter__(self) -> Strace:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(

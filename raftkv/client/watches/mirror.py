@@ -8,7 +8,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Generator, ItemsView, Iterator, Mapping, ValuesView
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, overload
+from typing import Any, Final, Self, overload
 
 from raftkv.client.access.fixtures import TEST_ADDRESSES
 from raftkv.client.arguments import Seconds, as_bytes, check_function, checked_max_age
@@ -247,10 +247,10 @@ class AsyncMirror(_Copy):
     It has all keys as soon as the `async with` block begins, or `await client.mirror(...)` returns.
     """
 
-    def __await__(self) -> Generator[Any, None, AsyncMirror]:
+    def __await__(self) -> Generator[Any, None, Self]:
         return self.__aenter__().__await__()
 
-    async def __aenter__(self) -> AsyncMirror:
+    async def __aenter__(self) -> Self:
         await self._open()
         return self
 
@@ -308,7 +308,7 @@ class Mirror(_Copy):
         else:
             weakref.finalize(self, _stop_dropped, portal.store, self._twin).atexit = False
 
-    def __copy__(self) -> Mirror:
+    def __copy__(self) -> Self:
         return self
 
     @property
@@ -333,7 +333,7 @@ class Mirror(_Copy):
                 _LOG.warning("raftkv: a mirror is out of date since the fork: %s", error)
                 time.sleep(self._portal.store.timeout)
 
-    def __enter__(self) -> Mirror:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:

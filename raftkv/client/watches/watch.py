@@ -3,7 +3,7 @@
 from collections import deque
 from collections.abc import Callable, Generator
 from contextlib import suppress
-from typing import Any, cast
+from typing import Any, Self, cast
 
 from raftkv.client.arguments import Seconds, as_seconds
 from raftkv.client.errors import NotApplied
@@ -29,10 +29,10 @@ class AsyncWatch:
         self._feed: Feed | None = None
         self._scheduler: Scheduler | None = None
 
-    def __await__(self) -> Generator[Any, None, AsyncWatch]:
+    def __await__(self) -> Generator[Any, None, Self]:
         return self.__aenter__().__await__()
 
-    async def __aenter__(self) -> AsyncWatch:
+    async def __aenter__(self) -> Self:
         try:
             await self._opened().begun()
         except BaseException:
@@ -43,7 +43,7 @@ class AsyncWatch:
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
-    def __aiter__(self) -> AsyncWatch:
+    def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> Event:
@@ -124,13 +124,13 @@ class Watch(Blocking[AsyncWatch]):
         self._is_closed = False
         portal.run(twin.__aenter__())
 
-    def __enter__(self) -> Watch:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def __iter__(self) -> Watch:
+    def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> Event:

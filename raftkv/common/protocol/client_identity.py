@@ -3,7 +3,7 @@
 import os
 import socket
 import sys
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Self
 from urllib.parse import quote, unquote_to_bytes
 
 from raftkv.common.protocol.operations import MAX_PROCESS_BYTES
@@ -32,7 +32,7 @@ class Program(NamedTuple):
     name: str
 
     @classmethod
-    def of(cls, user: str, program: str, library: str) -> Program:
+    def of(cls, user: str, program: str, library: str) -> Self:
         """Return a client's `Program`. A client that names none, such as one of etcd's, is known by its library."""
         return cls(user, program or library or "an unknown program")
 

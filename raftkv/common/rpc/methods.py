@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable, Generator
 from contextlib import closing
 from queue import SimpleQueue
-from typing import Any, Final
+from typing import Any, Final, Self
 
 from google.protobuf.message import DecodeError, Message
 
@@ -236,7 +236,7 @@ class BlockingStream:
         self._sent = threading.Semaphore(0)
         at_end(call, self._call_ended)
 
-    def __iter__(self) -> BlockingStream:
+    def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> bytes:

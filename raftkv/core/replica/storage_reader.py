@@ -3,6 +3,7 @@
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
+from typing import Self
 
 from raftkv.core.raft.types import ORIGIN, Entry
 from raftkv.core.state.machine import StateMachine
@@ -54,7 +55,7 @@ class StorageReader:
         self._is_closed = True
         self._opened.close()
 
-    def __enter__(self) -> StorageReader:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:

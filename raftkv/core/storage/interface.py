@@ -12,7 +12,7 @@ thread that holds the replica's lock makes it valid with `adopt_snapshot` or `in
 
 from collections.abc import Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Final, Protocol
+from typing import Final, Protocol, Self
 
 from raftkv.common.protocol.cluster_ids import is_derived, share_origin
 from raftkv.core.raft.log import LogStore
@@ -161,7 +161,7 @@ class Identity:
     def own_address(self) -> str:
         return self.address or self.members[self.member_id]
 
-    def at_new_addresses(self, addresses: Mapping[int, str]) -> Identity:
+    def at_new_addresses(self, addresses: Mapping[int, str]) -> Self:
         """Return the identity after all members have moved to these addresses."""
         members = {member: addresses.get(member, address) for member, address in self.members.items()}
         address = addresses.get(self.member_id, self.address)

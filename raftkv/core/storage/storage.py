@@ -17,7 +17,7 @@ import os
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from itertools import count
-from typing import Final
+from typing import Final, Self
 
 from raftkv.compiling import mypyc_attr
 from raftkv.core.raft.log import Compacted, limit_size
@@ -414,7 +414,7 @@ class Storage:
         self._unusable = self._unusable or "closed"
         self._opened.close()
 
-    def __enter__(self) -> Storage:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -4,7 +4,7 @@ import math
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from itertools import islice
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Self
 
 from raftkv.tools.doctor.finding_table import FINDINGS, NOTICE, Exit
 
@@ -38,7 +38,7 @@ class Finding:
     """The ids of the members that have the problem; empty if the whole cluster has it."""
 
     @classmethod
-    def of(cls, name: str, problem: str, mend: str, members: Sequence[int] = (), *, level: str = "") -> Finding:
+    def of(cls, name: str, problem: str, mend: str, members: Sequence[int] = (), *, level: str = "") -> Self:
         """Make a finding of the kind `name`, at the level that its row declares unless `level` is given."""
         return cls(level or FINDINGS[name].level, name, problem, mend, members)
 

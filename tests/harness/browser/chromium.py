@@ -12,7 +12,7 @@ import tempfile
 import time
 from fcntl import F_DUPFD, fcntl
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 PROGRAM = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None)
 
@@ -59,7 +59,7 @@ class Browser:
         self._blank: list[Page] = []
         """Closed pages that can be used again: to make one takes a second of processor time."""
 
-    def __enter__(self) -> Browser:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:

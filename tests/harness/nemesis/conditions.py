@@ -9,7 +9,7 @@ import shutil
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Final, Self
 
 from raftkv.client.access.layout import PROFILE_ADDRESSES
 from tests.harness.nemesis.application import Application
@@ -41,7 +41,7 @@ class Conditions:
     """Percent of one processor, for each member."""
 
     @classmethod
-    def parse(cls, words: Sequence[str]) -> Conditions:
+    def parse(cls, words: Sequence[str]) -> Self:
         """From words like `rtt=300` and `sync`; no word means all conditions. Raises ValueError."""
         values = {}
         for word in words or USUAL:

@@ -16,7 +16,7 @@ import re
 import time
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, Self
 
 from raftkv import Error
 from raftkv.common.protocol import operations
@@ -211,7 +211,7 @@ class Replay:
     """Applies a node's log again up to an index, from its snapshot if it has one."""
 
     @classmethod
-    def of(cls, storage: Storage, until: int) -> Replay:
+    def of(cls, storage: Storage, until: int) -> Self:
         """From a data directory."""
         machine = StateMachine()
         load_snapshot(storage, machine)

@@ -25,7 +25,7 @@ which hides no violation for these reasons:
 import itertools
 from collections import Counter
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, Self
 
 from raftkv.core.raft import elections
 from raftkv.core.raft.core import Raft, Ready
@@ -61,7 +61,7 @@ class State:
     entries: tuple[Entry, ...]
 
     @classmethod
-    def of(cls, raft: Raft) -> State:
+    def of(cls, raft: Raft) -> Self:
         log = raft.log
         role = {Leader: "leader", Candidate: "candidate"}.get(type(raft.role), "follower")
         previous = log.previous

@@ -7,6 +7,7 @@ a queue, as for a lock: each creates a key that holds its value, and the candida
 from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress
 from functools import partial
+from typing import Self
 
 from raftkv.client.arguments import Seconds, as_bytes, checked_wait
 from raftkv.client.coordination.holds.holding import AsyncHolding, Holding
@@ -59,7 +60,7 @@ class AsyncElection(AsyncHolding):
     def _new_ticket(self, value: bytes) -> Ticket:
         return _Candidacy(self._renewer, self._wait_queue, self._name, self._ttl, value)
 
-    async def __aenter__(self) -> AsyncElection:
+    async def __aenter__(self) -> Self:
         return self
 
     async def campaign(self, value: str | bytes = b"", timeout: Seconds | None = -1) -> bool:
@@ -132,7 +133,7 @@ class Election(Holding[AsyncElection]):
     At the end of the block, the program resigns.
     """
 
-    def __enter__(self) -> Election:
+    def __enter__(self) -> Self:
         return self
 
     # Generated from AsyncElection by scripts/generate_blocking.py, up to the end of the class:

@@ -9,7 +9,7 @@ locks, write locks and the permits of semaphores are *shared* locks: they have t
 """
 
 from collections.abc import Coroutine
-from typing import Any
+from typing import Any, Self
 
 from raftkv.client.arguments import Seconds, checked_name, checked_ttl
 from raftkv.client.coordination.holds.holding import AsyncHolding, Holding
@@ -88,7 +88,7 @@ class AsyncLock(AsyncHolding):
         self._open_blocks: list[object] = []
         """For each `with` block of a reentrant `Lock`, the thread that has entered it."""
 
-    async def __aenter__(self) -> AsyncLock:
+    async def __aenter__(self) -> Self:
         await self.acquire()
         return self
 
@@ -176,7 +176,7 @@ class Lock(Holding[AsyncLock]):
     at most another `ttl` later.
     """
 
-    def __enter__(self) -> Lock:
+    def __enter__(self) -> Self:
         if self._twin._is_reentrant:
             self._acquiring(self._twin._enter_block())
         else:

@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
+from typing import Self
 
 from raftkv.common.protocol.addresses import canonical
 from raftkv.common.protocol.cluster_ids import origin_of, share_origin
@@ -22,7 +23,7 @@ class Lineage:
     ancestors: tuple[bytes, ...] = ()
     """This field and the three above are stored in `Identity`, which describes them."""
 
-    def descending_from(self, *cluster_ids: bytes) -> Lineage:
+    def descending_from(self, *cluster_ids: bytes) -> Self:
         return replace(self, ancestors=tuple(dict.fromkeys(filter(any, (*self.ancestors, *cluster_ids)))))
 
     def recorded_in(self, identity: Identity) -> Identity:

@@ -7,7 +7,7 @@ import hmac
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Final, Protocol
+from typing import Final, Protocol, Self
 
 from raftkv.common.protocol.errors import USER_EMPTY
 from raftkv.common.protocol.key_ranges import prefix_range, quoted
@@ -89,7 +89,7 @@ class Caller:
         """Whether users or roles have changed since `rights` was determined. If not, a check need not be repeated."""
         return not self.is_unchecked and self.auth is not self.state.auth
 
-    def renewed(self) -> Caller:
+    def renewed(self) -> Self:
         """Return the same user with its current rights. Raises RpcError if the user has been deleted, if its token is
         no longer valid because its password has changed, or if an unchecked client needs a user now."""
         auth = self.state.auth

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import Any, Self
 
 from raftkv.common.protocol.addresses import canonical
 from raftkv.tools.deploy.folder import Description, Machine
@@ -131,10 +131,10 @@ class ObservedState:
             return False
         return not member.address or canonical(member.address) == canonical(machine.peer_address)
 
-    def with_machine(self, id: int, **changes: Any) -> ObservedState:
+    def with_machine(self, id: int, **changes: Any) -> Self:
         """Return a copy in which these fields of a machine's state are changed."""
         return replace(self, machines={**self.machines, id: replace(self.machines[id], **changes)})
 
-    def with_member(self, id: int, **changes: Any) -> ObservedState:
+    def with_member(self, id: int, **changes: Any) -> Self:
         """Return a copy in which these fields of a member's state are changed. A missing member is added."""
         return replace(self, members={**self.members, id: replace(self.members.get(id, MemberState()), **changes)})
