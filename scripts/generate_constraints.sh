@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Writes constraints.txt: the versions that the checks and the image install, on all supported Pythons and systems.
+# Writes constraints.txt: the versions that the checks and the image install, on all supported systems.
 #
 #   scripts/generate_constraints.sh                           after a change of pyproject.toml; keeps the other versions
 #   scripts/generate_constraints.sh --upgrade                 the newest version of each package
@@ -14,5 +14,5 @@ case "${1:-}" in -h | --help) show_help && exit ;; esac
 cd -- "$root"
 [ -x .venv/bin/uv ] || ensure_environment ci
 exec .venv/bin/uv pip compile pyproject.toml scripts/internal/constraints.in --extra ci --extra bench \
-    --universal --python-version "$(oldest_python_version)" --no-annotate --custom-compile-command "scripts/$program" \
+    --universal --no-annotate --custom-compile-command "scripts/$program" \
     --quiet --output-file constraints.txt "$@"

@@ -2,7 +2,8 @@ from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -43,7 +44,7 @@ class Identity(_message.Message):
     recipient_incarnation: bytes
     is_restored: bool
     state_version: int
-    def __init__(self, cluster_id: _Optional[bytes] = ..., sender: _Optional[int] = ..., recipient: _Optional[int] = ..., members_digest: _Optional[bytes] = ..., incarnation: _Optional[bytes] = ..., protocol: _Optional[int] = ..., recipient_joined: _Optional[int] = ..., joined: _Optional[int] = ..., token: _Optional[bytes] = ..., recipient_incarnation: _Optional[bytes] = ..., is_restored: bool = ..., state_version: _Optional[int] = ...) -> None: ...
+    def __init__(self, cluster_id: _Optional[bytes] = ..., sender: _Optional[int] = ..., recipient: _Optional[int] = ..., members_digest: _Optional[bytes] = ..., incarnation: _Optional[bytes] = ..., protocol: _Optional[int] = ..., recipient_joined: _Optional[int] = ..., joined: _Optional[int] = ..., token: _Optional[bytes] = ..., recipient_incarnation: _Optional[bytes] = ..., is_restored: _Optional[bool] = ..., state_version: _Optional[int] = ...) -> None: ...
 
 class LogEntry(_message.Message):
     __slots__ = ("term", "operation", "payload", "time_ms")
@@ -133,7 +134,7 @@ class AppendEntriesReply(_message.Message):
     cannot_connect: bool
     reached: _containers.RepeatedScalarFieldContainer[int]
     has_lost_directory: bool
-    def __init__(self, term: _Optional[int] = ..., success: bool = ..., conflicting_term: _Optional[int] = ..., conflicting_index: _Optional[int] = ..., match_index: _Optional[int] = ..., rejected_index: _Optional[int] = ..., round: _Optional[int] = ..., incarnation: _Optional[bytes] = ..., joined: _Optional[int] = ..., wants_commits: bool = ..., state_version: _Optional[int] = ..., own_delay_ms: _Optional[int] = ..., wall_clock_ms: _Optional[int] = ..., priority: _Optional[int] = ..., has_resigned: bool = ..., backlog_ms: _Optional[int] = ..., sync_us: _Optional[int] = ..., budget: _Optional[bytes] = ..., earlier_stalls: _Optional[int] = ..., is_busy: bool = ..., cannot_connect: bool = ..., reached: _Optional[_Iterable[int]] = ..., has_lost_directory: bool = ...) -> None: ...
+    def __init__(self, term: _Optional[int] = ..., success: _Optional[bool] = ..., conflicting_term: _Optional[int] = ..., conflicting_index: _Optional[int] = ..., match_index: _Optional[int] = ..., rejected_index: _Optional[int] = ..., round: _Optional[int] = ..., incarnation: _Optional[bytes] = ..., joined: _Optional[int] = ..., wants_commits: _Optional[bool] = ..., state_version: _Optional[int] = ..., own_delay_ms: _Optional[int] = ..., wall_clock_ms: _Optional[int] = ..., priority: _Optional[int] = ..., has_resigned: _Optional[bool] = ..., backlog_ms: _Optional[int] = ..., sync_us: _Optional[int] = ..., budget: _Optional[bytes] = ..., earlier_stalls: _Optional[int] = ..., is_busy: _Optional[bool] = ..., cannot_connect: _Optional[bool] = ..., reached: _Optional[_Iterable[int]] = ..., has_lost_directory: _Optional[bool] = ...) -> None: ...
 
 class Budget(_message.Message):
     __slots__ = ("is_pending", "memory", "disk", "recent_disk", "snapshot", "overhead")
@@ -149,7 +150,7 @@ class Budget(_message.Message):
     recent_disk: int
     snapshot: int
     overhead: int
-    def __init__(self, is_pending: bool = ..., memory: _Optional[int] = ..., disk: _Optional[int] = ..., recent_disk: _Optional[int] = ..., snapshot: _Optional[int] = ..., overhead: _Optional[int] = ...) -> None: ...
+    def __init__(self, is_pending: _Optional[bool] = ..., memory: _Optional[int] = ..., disk: _Optional[int] = ..., recent_disk: _Optional[int] = ..., snapshot: _Optional[int] = ..., overhead: _Optional[int] = ...) -> None: ...
 
 class RequestVoteRequest(_message.Message):
     __slots__ = ("term", "candidate_id", "last_log_index", "last_log_term", "pre_vote", "identity", "released_leader", "released_term", "voter_incarnation", "address", "process", "rank", "by_operator", "file_system", "machine")
@@ -183,7 +184,7 @@ class RequestVoteRequest(_message.Message):
     by_operator: bool
     file_system: bytes
     machine: bytes
-    def __init__(self, term: _Optional[int] = ..., candidate_id: _Optional[int] = ..., last_log_index: _Optional[int] = ..., last_log_term: _Optional[int] = ..., pre_vote: bool = ..., identity: _Optional[_Union[Identity, _Mapping]] = ..., released_leader: _Optional[int] = ..., released_term: _Optional[int] = ..., voter_incarnation: _Optional[bytes] = ..., address: _Optional[str] = ..., process: _Optional[bytes] = ..., rank: _Optional[int] = ..., by_operator: bool = ..., file_system: _Optional[bytes] = ..., machine: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, term: _Optional[int] = ..., candidate_id: _Optional[int] = ..., last_log_index: _Optional[int] = ..., last_log_term: _Optional[int] = ..., pre_vote: _Optional[bool] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ..., released_leader: _Optional[int] = ..., released_term: _Optional[int] = ..., voter_incarnation: _Optional[bytes] = ..., address: _Optional[str] = ..., process: _Optional[bytes] = ..., rank: _Optional[int] = ..., by_operator: _Optional[bool] = ..., file_system: _Optional[bytes] = ..., machine: _Optional[bytes] = ...) -> None: ...
 
 class ControlRequest(_message.Message):
     __slots__ = ("vote", "timeout_now", "ping")
@@ -203,7 +204,7 @@ class ControlReply(_message.Message):
     vote: RequestVoteReply
     timeout_now: TimeoutNowReply
     confirms_reads: bool
-    def __init__(self, vote: _Optional[_Union[RequestVoteReply, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNowReply, _Mapping]] = ..., confirms_reads: bool = ...) -> None: ...
+    def __init__(self, vote: _Optional[_Union[RequestVoteReply, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNowReply, _Mapping]] = ..., confirms_reads: _Optional[bool] = ...) -> None: ...
 
 class ConfirmRequest(_message.Message):
     __slots__ = ("number", "leader_id", "identity")
@@ -265,7 +266,7 @@ class RequestVoteReply(_message.Message):
     joined: int
     wall_clock_ms: int
     refusal: str
-    def __init__(self, term: _Optional[int] = ..., vote_granted: bool = ..., remaining_lease: _Optional[int] = ..., pre_vote: bool = ..., incarnation: _Optional[bytes] = ..., joined: _Optional[int] = ..., wall_clock_ms: _Optional[int] = ..., refusal: _Optional[str] = ...) -> None: ...
+    def __init__(self, term: _Optional[int] = ..., vote_granted: _Optional[bool] = ..., remaining_lease: _Optional[int] = ..., pre_vote: _Optional[bool] = ..., incarnation: _Optional[bytes] = ..., joined: _Optional[int] = ..., wall_clock_ms: _Optional[int] = ..., refusal: _Optional[str] = ...) -> None: ...
 
 class ServeClientRequest(_message.Message):
     __slots__ = ("request", "batch", "get", "keys")
@@ -303,7 +304,7 @@ class ServeClientReply(_message.Message):
     leader_address: str
     results: _containers.RepeatedCompositeFieldContainer[OperationResult]
     values: _containers.RepeatedScalarFieldContainer[bytes]
-    def __init__(self, data: _Optional[str] = ..., leader_id: _Optional[int] = ..., success: bool = ..., leader_address: _Optional[str] = ..., results: _Optional[_Iterable[_Union[OperationResult, _Mapping]]] = ..., values: _Optional[_Iterable[bytes]] = ...) -> None: ...
+    def __init__(self, data: _Optional[str] = ..., leader_id: _Optional[int] = ..., success: _Optional[bool] = ..., leader_address: _Optional[str] = ..., results: _Optional[_Iterable[_Union[OperationResult, _Mapping]]] = ..., values: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class ClientRequest(_message.Message):
     __slots__ = ("id", "batch", "get", "keys", "read_index", "keep_alive", "time_to_live", "statuses_only", "auth_revision", "is_anonymous", "sender", "call", "message", "read", "deadlines")
@@ -337,7 +338,7 @@ class ClientRequest(_message.Message):
     message: bytes
     read: Read
     deadlines: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, id: _Optional[int] = ..., batch: _Optional[bytes] = ..., get: _Optional[_Iterable[bytes]] = ..., keys: _Optional[bytes] = ..., read_index: bool = ..., keep_alive: _Optional[int] = ..., time_to_live: _Optional[int] = ..., statuses_only: bool = ..., auth_revision: _Optional[int] = ..., is_anonymous: bool = ..., sender: _Optional[int] = ..., call: _Optional[str] = ..., message: _Optional[bytes] = ..., read: _Optional[_Union[Read, str]] = ..., deadlines: _Optional[_Iterable[int]] = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., batch: _Optional[bytes] = ..., get: _Optional[_Iterable[bytes]] = ..., keys: _Optional[bytes] = ..., read_index: _Optional[bool] = ..., keep_alive: _Optional[int] = ..., time_to_live: _Optional[int] = ..., statuses_only: _Optional[bool] = ..., auth_revision: _Optional[int] = ..., is_anonymous: _Optional[bool] = ..., sender: _Optional[int] = ..., call: _Optional[str] = ..., message: _Optional[bytes] = ..., read: _Optional[_Union[Read, str]] = ..., deadlines: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class WaitRequest(_message.Message):
     __slots__ = ("token", "name", "lease", "is_shared", "ended")
@@ -351,7 +352,7 @@ class WaitRequest(_message.Message):
     lease: int
     is_shared: bool
     ended: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, token: _Optional[int] = ..., name: _Optional[bytes] = ..., lease: _Optional[int] = ..., is_shared: bool = ..., ended: _Optional[_Iterable[int]] = ...) -> None: ...
+    def __init__(self, token: _Optional[int] = ..., name: _Optional[bytes] = ..., lease: _Optional[int] = ..., is_shared: _Optional[bool] = ..., ended: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class WaitResponse(_message.Message):
     __slots__ = ("revision", "min_lease_ttl")
@@ -437,7 +438,7 @@ class QueuesResponse(_message.Message):
         oldest_age_ms: int
         health: QueueHealth
         is_paused: bool
-        def __init__(self, name: _Optional[bytes] = ..., waiting: _Optional[int] = ..., running: _Optional[int] = ..., delayed: _Optional[int] = ..., failed: _Optional[int] = ..., oldest_age_ms: _Optional[int] = ..., health: _Optional[_Union[QueueHealth, _Mapping]] = ..., is_paused: bool = ...) -> None: ...
+        def __init__(self, name: _Optional[bytes] = ..., waiting: _Optional[int] = ..., running: _Optional[int] = ..., delayed: _Optional[int] = ..., failed: _Optional[int] = ..., oldest_age_ms: _Optional[int] = ..., health: _Optional[_Union[QueueHealth, _Mapping]] = ..., is_paused: _Optional[bool] = ...) -> None: ...
     QUEUES_FIELD_NUMBER: _ClassVar[int]
     queues: _containers.RepeatedCompositeFieldContainer[QueuesResponse.Queue]
     def __init__(self, queues: _Optional[_Iterable[_Union[QueuesResponse.Queue, _Mapping]]] = ...) -> None: ...
@@ -480,7 +481,7 @@ class JobsResponse(_message.Message):
         process: bytes
         ordering_key: bytes
         is_blocked: bool
-        def __init__(self, id: _Optional[bytes] = ..., state: _Optional[_Union[JobsResponse.State, str]] = ..., attempts: _Optional[int] = ..., due_ms: _Optional[int] = ..., process: _Optional[bytes] = ..., ordering_key: _Optional[bytes] = ..., is_blocked: bool = ...) -> None: ...
+        def __init__(self, id: _Optional[bytes] = ..., state: _Optional[_Union[JobsResponse.State, str]] = ..., attempts: _Optional[int] = ..., due_ms: _Optional[int] = ..., process: _Optional[bytes] = ..., ordering_key: _Optional[bytes] = ..., is_blocked: _Optional[bool] = ...) -> None: ...
     JOBS_FIELD_NUMBER: _ClassVar[int]
     jobs: _containers.RepeatedCompositeFieldContainer[JobsResponse.Job]
     def __init__(self, jobs: _Optional[_Iterable[_Union[JobsResponse.Job, _Mapping]]] = ...) -> None: ...
@@ -543,7 +544,7 @@ class Hold(_message.Message):
     state: HoldReport.State
     task: CeleryTask
     success_ms: int
-    def __init__(self, name: _Optional[bytes] = ..., process: _Optional[bytes] = ..., program: _Optional[str] = ..., held_ms: _Optional[int] = ..., is_at_least: bool = ..., attempts: _Optional[int] = ..., waiting: _Optional[int] = ..., lease: _Optional[int] = ..., token: _Optional[int] = ..., state: _Optional[_Union[HoldReport.State, str]] = ..., task: _Optional[_Union[CeleryTask, _Mapping]] = ..., success_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, name: _Optional[bytes] = ..., process: _Optional[bytes] = ..., program: _Optional[str] = ..., held_ms: _Optional[int] = ..., is_at_least: _Optional[bool] = ..., attempts: _Optional[int] = ..., waiting: _Optional[int] = ..., lease: _Optional[int] = ..., token: _Optional[int] = ..., state: _Optional[_Union[HoldReport.State, str]] = ..., task: _Optional[_Union[CeleryTask, _Mapping]] = ..., success_ms: _Optional[int] = ...) -> None: ...
 
 class LocksRequest(_message.Message):
     __slots__ = ("longest", "prefix", "start")
@@ -553,7 +554,7 @@ class LocksRequest(_message.Message):
     longest: bool
     prefix: bytes
     start: bytes
-    def __init__(self, longest: bool = ..., prefix: _Optional[bytes] = ..., start: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, longest: _Optional[bool] = ..., prefix: _Optional[bytes] = ..., start: _Optional[bytes] = ...) -> None: ...
 
 class LocksResponse(_message.Message):
     __slots__ = ("holds", "locks", "next")
@@ -571,7 +572,7 @@ class LocksResponse(_message.Message):
         waiting: int
         hold: Hold
         is_lasting: bool
-        def __init__(self, name: _Optional[bytes] = ..., lease: _Optional[int] = ..., token: _Optional[int] = ..., waiting: _Optional[int] = ..., hold: _Optional[_Union[Hold, _Mapping]] = ..., is_lasting: bool = ...) -> None: ...
+        def __init__(self, name: _Optional[bytes] = ..., lease: _Optional[int] = ..., token: _Optional[int] = ..., waiting: _Optional[int] = ..., hold: _Optional[_Union[Hold, _Mapping]] = ..., is_lasting: _Optional[bool] = ...) -> None: ...
     HOLDS_FIELD_NUMBER: _ClassVar[int]
     LOCKS_FIELD_NUMBER: _ClassVar[int]
     NEXT_FIELD_NUMBER: _ClassVar[int]
@@ -645,7 +646,7 @@ class UsageRequest(_message.Message):
     ONLY_QUOTAS_FIELD_NUMBER: _ClassVar[int]
     prefix: bytes
     only_quotas: bool
-    def __init__(self, prefix: _Optional[bytes] = ..., only_quotas: bool = ...) -> None: ...
+    def __init__(self, prefix: _Optional[bytes] = ..., only_quotas: _Optional[bool] = ...) -> None: ...
 
 class UsageResponse(_message.Message):
     __slots__ = ("keys", "size", "parts", "quotas")
@@ -672,7 +673,7 @@ class UsageResponse(_message.Message):
         max_bytes: int
         evict: bool
         is_counting: bool
-        def __init__(self, prefix: _Optional[bytes] = ..., keys: _Optional[int] = ..., size: _Optional[int] = ..., max_bytes: _Optional[int] = ..., evict: bool = ..., is_counting: bool = ...) -> None: ...
+        def __init__(self, prefix: _Optional[bytes] = ..., keys: _Optional[int] = ..., size: _Optional[int] = ..., max_bytes: _Optional[int] = ..., evict: _Optional[bool] = ..., is_counting: _Optional[bool] = ...) -> None: ...
     KEYS_FIELD_NUMBER: _ClassVar[int]
     SIZE_FIELD_NUMBER: _ClassVar[int]
     PARTS_FIELD_NUMBER: _ClassVar[int]
@@ -689,7 +690,7 @@ class BeforeDeletionRequest(_message.Message):
     ONLY_ASKS_FIELD_NUMBER: _ClassVar[int]
     prefix: bytes
     only_asks: bool
-    def __init__(self, prefix: _Optional[bytes] = ..., only_asks: bool = ...) -> None: ...
+    def __init__(self, prefix: _Optional[bytes] = ..., only_asks: _Optional[bool] = ...) -> None: ...
 
 class BeforeDeletionResponse(_message.Message):
     __slots__ = ("revision", "keys", "retention", "max_history_bytes", "max_history_changes")
@@ -721,7 +722,7 @@ class OldKeysResponse(_message.Message):
     MORE_FIELD_NUMBER: _ClassVar[int]
     keys: _containers.RepeatedCompositeFieldContainer[OldKey]
     more: bool
-    def __init__(self, keys: _Optional[_Iterable[_Union[OldKey, _Mapping]]] = ..., more: bool = ...) -> None: ...
+    def __init__(self, keys: _Optional[_Iterable[_Union[OldKey, _Mapping]]] = ..., more: _Optional[bool] = ...) -> None: ...
 
 class OldKey(_message.Message):
     __slots__ = ("key", "state", "value", "ttl", "create_revision")
@@ -809,7 +810,7 @@ class StatusRequest(_message.Message):
     certificates: bool
     clients: int
     backup_stored: bool
-    def __init__(self, examine: bool = ..., view: _Optional[_Union[ViewRequest, _Mapping]] = ..., tokens_used_within_ms: _Optional[int] = ..., certificates: bool = ..., clients: _Optional[int] = ..., backup_stored: bool = ...) -> None: ...
+    def __init__(self, examine: _Optional[bool] = ..., view: _Optional[_Union[ViewRequest, _Mapping]] = ..., tokens_used_within_ms: _Optional[int] = ..., certificates: _Optional[bool] = ..., clients: _Optional[int] = ..., backup_stored: _Optional[bool] = ...) -> None: ...
 
 class TokenUse(_message.Message):
     __slots__ = ("digest", "age_ms")
@@ -905,7 +906,7 @@ class Examination(_message.Message):
     recent: _containers.ScalarMap[str, float]
     latest: _containers.ScalarMap[str, float]
     untrusted_members: _containers.ScalarMap[int, str]
-    def __init__(self, metrics: _Optional[_Mapping[str, float]] = ..., time_us: _Optional[int] = ..., steady_us: _Optional[int] = ..., settings: _Optional[_Mapping[str, str]] = ..., other_settings: _Optional[_Mapping[str, str]] = ..., is_open: bool = ..., has_client_tls: bool = ..., has_member_tls: bool = ..., has_users: bool = ..., two_clusters: _Optional[_Iterable[str]] = ..., ignored_force: _Optional[str] = ..., awaits_users: bool = ..., deployment: _Optional[_Union[Deployment, _Mapping]] = ..., missing_packages: _Optional[str] = ..., recent: _Optional[_Mapping[str, float]] = ..., latest: _Optional[_Mapping[str, float]] = ..., untrusted_members: _Optional[_Mapping[int, str]] = ...) -> None: ...
+    def __init__(self, metrics: _Optional[_Mapping[str, float]] = ..., time_us: _Optional[int] = ..., steady_us: _Optional[int] = ..., settings: _Optional[_Mapping[str, str]] = ..., other_settings: _Optional[_Mapping[str, str]] = ..., is_open: _Optional[bool] = ..., has_client_tls: _Optional[bool] = ..., has_member_tls: _Optional[bool] = ..., has_users: _Optional[bool] = ..., two_clusters: _Optional[_Iterable[str]] = ..., ignored_force: _Optional[str] = ..., awaits_users: _Optional[bool] = ..., deployment: _Optional[_Union[Deployment, _Mapping]] = ..., missing_packages: _Optional[str] = ..., recent: _Optional[_Mapping[str, float]] = ..., latest: _Optional[_Mapping[str, float]] = ..., untrusted_members: _Optional[_Mapping[int, str]] = ...) -> None: ...
 
 class Deployment(_message.Message):
     __slots__ = ("may_found", "has_member_port", "requires_certificates", "member_address", "correct_port", "memory_bytes", "backup_time", "is_in_container", "derived_settings")
@@ -927,7 +928,7 @@ class Deployment(_message.Message):
     backup_time: float
     is_in_container: bool
     derived_settings: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, may_found: bool = ..., has_member_port: bool = ..., requires_certificates: bool = ..., member_address: _Optional[str] = ..., correct_port: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., backup_time: _Optional[float] = ..., is_in_container: bool = ..., derived_settings: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, may_found: _Optional[bool] = ..., has_member_port: _Optional[bool] = ..., requires_certificates: _Optional[bool] = ..., member_address: _Optional[str] = ..., correct_port: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., backup_time: _Optional[float] = ..., is_in_container: _Optional[bool] = ..., derived_settings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Member(_message.Message):
     __slots__ = ("id", "address", "is_learner", "is_wiped", "joined", "disk", "former_addresses", "member_address")
@@ -947,7 +948,7 @@ class Member(_message.Message):
     disk: bytes
     former_addresses: _containers.RepeatedScalarFieldContainer[str]
     member_address: str
-    def __init__(self, id: _Optional[int] = ..., address: _Optional[str] = ..., is_learner: bool = ..., is_wiped: bool = ..., joined: _Optional[int] = ..., disk: _Optional[bytes] = ..., former_addresses: _Optional[_Iterable[str]] = ..., member_address: _Optional[str] = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., address: _Optional[str] = ..., is_learner: _Optional[bool] = ..., is_wiped: _Optional[bool] = ..., joined: _Optional[int] = ..., disk: _Optional[bytes] = ..., former_addresses: _Optional[_Iterable[str]] = ..., member_address: _Optional[str] = ...) -> None: ...
 
 class StatusReply(_message.Message):
     __slots__ = ("id", "role", "term", "leader_id", "commit_index", "applied_index", "last_log_index", "cluster_id", "members", "version", "keys", "revision", "serving", "log_syncs", "first_log_index", "snapshot_index", "state_bytes", "quota_bytes", "membership", "members_digest", "serves_requests", "state_version", "examination", "view", "lease_wait_ms", "log_time_ms", "reads", "reads_reason", "token_uses", "committed_members", "committed_members_index", "token", "former_peers", "rivals", "reachability", "ancestors", "former_lists", "awaits_init", "is_removed", "disk", "certificates", "load")
@@ -1035,7 +1036,7 @@ class StatusReply(_message.Message):
     disk: DiskStatus
     certificates: Certificates
     load: Load
-    def __init__(self, id: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader_id: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_log_index: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., version: _Optional[str] = ..., keys: _Optional[int] = ..., revision: _Optional[int] = ..., serving: bool = ..., log_syncs: _Optional[int] = ..., first_log_index: _Optional[int] = ..., snapshot_index: _Optional[int] = ..., state_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., membership: _Optional[str] = ..., members_digest: _Optional[bytes] = ..., serves_requests: bool = ..., state_version: _Optional[int] = ..., examination: _Optional[_Union[Examination, _Mapping]] = ..., view: _Optional[bytes] = ..., lease_wait_ms: _Optional[int] = ..., log_time_ms: _Optional[int] = ..., reads: _Optional[str] = ..., reads_reason: _Optional[str] = ..., token_uses: _Optional[_Iterable[_Union[TokenUse, _Mapping]]] = ..., committed_members: _Optional[_Iterable[int]] = ..., committed_members_index: _Optional[int] = ..., token: _Optional[bytes] = ..., former_peers: _Optional[_Iterable[str]] = ..., rivals: _Optional[_Iterable[bytes]] = ..., reachability: _Optional[_Union[Reachability, _Mapping]] = ..., ancestors: _Optional[_Iterable[bytes]] = ..., former_lists: _Optional[_Iterable[bytes]] = ..., awaits_init: bool = ..., is_removed: bool = ..., disk: _Optional[_Union[DiskStatus, _Mapping]] = ..., certificates: _Optional[_Union[Certificates, _Mapping]] = ..., load: _Optional[_Union[Load, _Mapping]] = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader_id: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_log_index: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., version: _Optional[str] = ..., keys: _Optional[int] = ..., revision: _Optional[int] = ..., serving: _Optional[bool] = ..., log_syncs: _Optional[int] = ..., first_log_index: _Optional[int] = ..., snapshot_index: _Optional[int] = ..., state_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., membership: _Optional[str] = ..., members_digest: _Optional[bytes] = ..., serves_requests: _Optional[bool] = ..., state_version: _Optional[int] = ..., examination: _Optional[_Union[Examination, _Mapping]] = ..., view: _Optional[bytes] = ..., lease_wait_ms: _Optional[int] = ..., log_time_ms: _Optional[int] = ..., reads: _Optional[str] = ..., reads_reason: _Optional[str] = ..., token_uses: _Optional[_Iterable[_Union[TokenUse, _Mapping]]] = ..., committed_members: _Optional[_Iterable[int]] = ..., committed_members_index: _Optional[int] = ..., token: _Optional[bytes] = ..., former_peers: _Optional[_Iterable[str]] = ..., rivals: _Optional[_Iterable[bytes]] = ..., reachability: _Optional[_Union[Reachability, _Mapping]] = ..., ancestors: _Optional[_Iterable[bytes]] = ..., former_lists: _Optional[_Iterable[bytes]] = ..., awaits_init: _Optional[bool] = ..., is_removed: _Optional[bool] = ..., disk: _Optional[_Union[DiskStatus, _Mapping]] = ..., certificates: _Optional[_Union[Certificates, _Mapping]] = ..., load: _Optional[_Union[Load, _Mapping]] = ...) -> None: ...
 
 class DiskStatus(_message.Message):
     __slots__ = ("sync_ms", "stalled_ms", "is_hung", "is_deposed")
@@ -1047,7 +1048,7 @@ class DiskStatus(_message.Message):
     stalled_ms: int
     is_hung: bool
     is_deposed: bool
-    def __init__(self, sync_ms: _Optional[int] = ..., stalled_ms: _Optional[int] = ..., is_hung: bool = ..., is_deposed: bool = ...) -> None: ...
+    def __init__(self, sync_ms: _Optional[int] = ..., stalled_ms: _Optional[int] = ..., is_hung: _Optional[bool] = ..., is_deposed: _Optional[bool] = ...) -> None: ...
 
 class Load(_message.Message):
     __slots__ = ("clients", "more_clients", "keys")
@@ -1128,7 +1129,7 @@ class Certificates(_message.Message):
         is_connected: bool
         idle_s: float
         handshake_age_s: float
-        def __init__(self, name: _Optional[str] = ..., host: _Optional[str] = ..., certificate: _Optional[bytes] = ..., is_connected: bool = ..., idle_s: _Optional[float] = ..., handshake_age_s: _Optional[float] = ...) -> None: ...
+        def __init__(self, name: _Optional[str] = ..., host: _Optional[str] = ..., certificate: _Optional[bytes] = ..., is_connected: _Optional[bool] = ..., idle_s: _Optional[float] = ..., handshake_age_s: _Optional[float] = ...) -> None: ...
     class Refusal(_message.Message):
         __slots__ = ("host", "reason", "age_s")
         HOST_FIELD_NUMBER: _ClassVar[int]
@@ -1150,7 +1151,7 @@ class Certificates(_message.Message):
     clients: _containers.RepeatedCompositeFieldContainer[Certificates.Client]
     has_more_clients: bool
     refusals: _containers.RepeatedCompositeFieldContainer[Certificates.Refusal]
-    def __init__(self, is_denied: bool = ..., for_clients: _Optional[_Union[Certificates.InUse, _Mapping]] = ..., for_members: _Optional[_Union[Certificates.InUse, _Mapping]] = ..., clients: _Optional[_Iterable[_Union[Certificates.Client, _Mapping]]] = ..., has_more_clients: bool = ..., refusals: _Optional[_Iterable[_Union[Certificates.Refusal, _Mapping]]] = ...) -> None: ...
+    def __init__(self, is_denied: _Optional[bool] = ..., for_clients: _Optional[_Union[Certificates.InUse, _Mapping]] = ..., for_members: _Optional[_Union[Certificates.InUse, _Mapping]] = ..., clients: _Optional[_Iterable[_Union[Certificates.Client, _Mapping]]] = ..., has_more_clients: _Optional[bool] = ..., refusals: _Optional[_Iterable[_Union[Certificates.Refusal, _Mapping]]] = ...) -> None: ...
 
 class Reachability(_message.Message):
     __slots__ = ("followers",)
@@ -1176,7 +1177,7 @@ class FoundReply(_message.Message):
     process: bytes
     has_users: bool
     obstacle: str
-    def __init__(self, status: _Optional[_Union[StatusReply, _Mapping]] = ..., process: _Optional[bytes] = ..., has_users: bool = ..., obstacle: _Optional[str] = ...) -> None: ...
+    def __init__(self, status: _Optional[_Union[StatusReply, _Mapping]] = ..., process: _Optional[bytes] = ..., has_users: _Optional[bool] = ..., obstacle: _Optional[str] = ...) -> None: ...
 
 class RelayRequest(_message.Message):
     __slots__ = ("begin", "message", "half_close")
@@ -1203,7 +1204,7 @@ class RelayRequest(_message.Message):
     begin: RelayRequest.Begin
     message: bytes
     half_close: bool
-    def __init__(self, begin: _Optional[_Union[RelayRequest.Begin, _Mapping]] = ..., message: _Optional[bytes] = ..., half_close: bool = ...) -> None: ...
+    def __init__(self, begin: _Optional[_Union[RelayRequest.Begin, _Mapping]] = ..., message: _Optional[bytes] = ..., half_close: _Optional[bool] = ...) -> None: ...
 
 class RelayReply(_message.Message):
     __slots__ = ("message", "end", "acknowledged")
@@ -1215,7 +1216,7 @@ class RelayReply(_message.Message):
         code: int
         details: str
         had_no_effect: bool
-        def __init__(self, code: _Optional[int] = ..., details: _Optional[str] = ..., had_no_effect: bool = ...) -> None: ...
+        def __init__(self, code: _Optional[int] = ..., details: _Optional[str] = ..., had_no_effect: _Optional[bool] = ...) -> None: ...
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     END_FIELD_NUMBER: _ClassVar[int]
     ACKNOWLEDGED_FIELD_NUMBER: _ClassVar[int]
@@ -1238,7 +1239,7 @@ class ChangeMembershipRequest(_message.Message):
     promote: int
     schemes: PeerSchemes
     is_new: bool
-    def __init__(self, add: _Optional[_Union[Member, _Mapping]] = ..., remove: _Optional[int] = ..., add_learner: _Optional[_Union[Member, _Mapping]] = ..., promote: _Optional[int] = ..., schemes: _Optional[_Union[PeerSchemes, _Mapping]] = ..., is_new: bool = ...) -> None: ...
+    def __init__(self, add: _Optional[_Union[Member, _Mapping]] = ..., remove: _Optional[int] = ..., add_learner: _Optional[_Union[Member, _Mapping]] = ..., promote: _Optional[int] = ..., schemes: _Optional[_Union[PeerSchemes, _Mapping]] = ..., is_new: _Optional[bool] = ...) -> None: ...
 
 class PeerSchemes(_message.Message):
     __slots__ = ("http", "https")
@@ -1256,7 +1257,7 @@ class ChangeMembershipReply(_message.Message):
     success: bool
     leader_id: int
     leader_address: str
-    def __init__(self, success: bool = ..., leader_id: _Optional[int] = ..., leader_address: _Optional[str] = ...) -> None: ...
+    def __init__(self, success: _Optional[bool] = ..., leader_id: _Optional[int] = ..., leader_address: _Optional[str] = ...) -> None: ...
 
 class InstallSnapshotRequest(_message.Message):
     __slots__ = ("term", "leader_id", "last_index", "last_term", "time_ms", "configuration", "size", "checksum", "identity", "offset", "data", "data_checksum")
@@ -1302,7 +1303,7 @@ class InstallSnapshotReply(_message.Message):
     done: bool
     incarnation: bytes
     joined: int
-    def __init__(self, term: _Optional[int] = ..., success: bool = ..., match_index: _Optional[int] = ..., next_offset: _Optional[int] = ..., done: bool = ..., incarnation: _Optional[bytes] = ..., joined: _Optional[int] = ...) -> None: ...
+    def __init__(self, term: _Optional[int] = ..., success: _Optional[bool] = ..., match_index: _Optional[int] = ..., next_offset: _Optional[int] = ..., done: _Optional[bool] = ..., incarnation: _Optional[bytes] = ..., joined: _Optional[int] = ...) -> None: ...
 
 class TimeoutNowRequest(_message.Message):
     __slots__ = ("term", "leader_id", "identity", "by_operator")
@@ -1314,7 +1315,7 @@ class TimeoutNowRequest(_message.Message):
     leader_id: int
     identity: Identity
     by_operator: bool
-    def __init__(self, term: _Optional[int] = ..., leader_id: _Optional[int] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ..., by_operator: bool = ...) -> None: ...
+    def __init__(self, term: _Optional[int] = ..., leader_id: _Optional[int] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ..., by_operator: _Optional[bool] = ...) -> None: ...
 
 class TimeoutNowReply(_message.Message):
     __slots__ = ("term", "accepted")
@@ -1322,7 +1323,7 @@ class TimeoutNowReply(_message.Message):
     ACCEPTED_FIELD_NUMBER: _ClassVar[int]
     term: int
     accepted: bool
-    def __init__(self, term: _Optional[int] = ..., accepted: bool = ...) -> None: ...
+    def __init__(self, term: _Optional[int] = ..., accepted: _Optional[bool] = ...) -> None: ...
 
 class TransferLeadershipRequest(_message.Message):
     __slots__ = ("target", "timeout_ms")
@@ -1340,7 +1341,7 @@ class TransferLeadershipReply(_message.Message):
     success: bool
     leader_id: int
     leader_address: str
-    def __init__(self, success: bool = ..., leader_id: _Optional[int] = ..., leader_address: _Optional[str] = ...) -> None: ...
+    def __init__(self, success: _Optional[bool] = ..., leader_id: _Optional[int] = ..., leader_address: _Optional[str] = ...) -> None: ...
 
 class CompareStateRequest(_message.Message):
     __slots__ = ("identity", "hash_version", "index", "invites", "stops", "announces")
@@ -1356,7 +1357,7 @@ class CompareStateRequest(_message.Message):
     invites: bool
     stops: bool
     announces: bool
-    def __init__(self, identity: _Optional[_Union[Identity, _Mapping]] = ..., hash_version: _Optional[int] = ..., index: _Optional[int] = ..., invites: bool = ..., stops: bool = ..., announces: bool = ...) -> None: ...
+    def __init__(self, identity: _Optional[_Union[Identity, _Mapping]] = ..., hash_version: _Optional[int] = ..., index: _Optional[int] = ..., invites: _Optional[bool] = ..., stops: _Optional[bool] = ..., announces: _Optional[bool] = ...) -> None: ...
 
 class CompareStateReply(_message.Message):
     __slots__ = ("index", "hash", "is_busy")
@@ -1366,13 +1367,13 @@ class CompareStateReply(_message.Message):
     index: int
     hash: bytes
     is_busy: bool
-    def __init__(self, index: _Optional[int] = ..., hash: _Optional[bytes] = ..., is_busy: bool = ...) -> None: ...
+    def __init__(self, index: _Optional[int] = ..., hash: _Optional[bytes] = ..., is_busy: _Optional[bool] = ...) -> None: ...
 
 class BackupRequest(_message.Message):
     __slots__ = ("will_confirm",)
     WILL_CONFIRM_FIELD_NUMBER: _ClassVar[int]
     will_confirm: bool
-    def __init__(self, will_confirm: bool = ...) -> None: ...
+    def __init__(self, will_confirm: _Optional[bool] = ...) -> None: ...
 
 class BackupReply(_message.Message):
     __slots__ = ("size", "offset", "data", "data_checksum", "saved_bytes", "expected_bytes")

@@ -8,454 +8,326 @@ The file has no package, so the paths of the calls are /RaftNode/AppendEntries a
 raftkv/wire/raft.proto, so that its name can't collide with another project's raft.proto.
 """
 
-import abc
-import collections.abc
-import grpc
-import grpc.aio
-import raftkv.wire.raft_pb2
-import typing
+from collections import abc as _abc
+from grpc import aio as _aio
+from raftkv.wire import raft_pb2 as _raft_pb2
+import abc as _abc_1
+import grpc as _grpc
+import sys
+import typing as _typing
 
-_T = typing.TypeVar("_T")
+if sys.version_info >= (3, 11):
+    from typing import Self as _Self
+else:
+    from typing_extensions import Self as _Self
 
-class _MaybeAsyncIterator(collections.abc.AsyncIterator[_T], collections.abc.Iterator[_T], metaclass=abc.ABCMeta): ...
+_T = _typing.TypeVar("_T")
 
-class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type: ignore[misc, type-arg]
+class _MaybeAsyncIterator(_abc.AsyncIterator[_T], _abc.Iterator[_T], metaclass=_abc_1.ABCMeta): ...
+
+class _ServicerContext(_grpc.ServicerContext, _aio.ServicerContext):  # type: ignore[misc, type-arg]
     ...
 
+GRPC_GENERATED_VERSION: str
+GRPC_VERSION: str
+
 class RaftNodeStub:
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    AppendEntries: grpc.UnaryUnaryMultiCallable[
-        raftkv.wire.raft_pb2.AppendEntriesRequest,
-        raftkv.wire.raft_pb2.AppendEntriesReply,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> RaftNodeAsyncStub: ...
+    AppendEntries: _grpc.UnaryUnaryMultiCallable[_raft_pb2.AppendEntriesRequest, _raft_pb2.AppendEntriesReply]
     """Between members (Raft paper, figure 2)."""
-
-    RequestVote: grpc.UnaryUnaryMultiCallable[
-        raftkv.wire.raft_pb2.RequestVoteRequest,
-        raftkv.wire.raft_pb2.RequestVoteReply,
-    ]
-
-    ServeClient: grpc.UnaryUnaryMultiCallable[
-        raftkv.wire.raft_pb2.ServeClientRequest,
-        raftkv.wire.raft_pb2.ServeClientReply,
-    ]
+    RequestVote: _grpc.UnaryUnaryMultiCallable[_raft_pb2.RequestVoteRequest, _raft_pb2.RequestVoteReply]
+    ServeClient: _grpc.UnaryUnaryMultiCallable[_raft_pb2.ServeClientRequest, _raft_pb2.ServeClientReply]
     """For clients. A program with its own stubs sets `request`, and reads the first four fields of the reply."""
-
-    ServeClientStream: grpc.StreamStreamMultiCallable[
-        raftkv.wire.raft_pb2.ClientRequest,
-        raftkv.wire.raft_pb2.ClientReply,
-    ]
+    ServeClientStream: _grpc.StreamStreamMultiCallable[_raft_pb2.ClientRequest, _raft_pb2.ClientReply]
     """For clients with many requests. They share one stream, and the replies may come in any order. Writes are proposed
     in the order in which they are sent. After a write has failed, the stream refuses all later writes, so that the
     client can send the failed one again before them.
     """
-
-    AppendEntriesStream: grpc.StreamStreamMultiCallable[
-        raftkv.wire.raft_pb2.AppendEntriesRequest,
-        raftkv.wire.raft_pb2.AppendEntriesReply,
-    ]
+    AppendEntriesStream: _grpc.StreamStreamMultiCallable[_raft_pb2.AppendEntriesRequest, _raft_pb2.AppendEntriesReply]
     """The same as AppendEntries, but cheaper than a call for each request. The replies come in the order of the requests.
     A leader opens two streams to each follower, so that heartbeats don't wait behind entries. A stream whose first
     request has entries is for entries, otherwise for heartbeats. A new stream replaces the older one of its kind.
     """
-
-    Backup: grpc.UnaryStreamMultiCallable[
-        raftkv.wire.raft_pb2.BackupRequest,
-        raftkv.wire.raft_pb2.BackupReply,
-    ]
+    Backup: _grpc.UnaryStreamMultiCallable[_raft_pb2.BackupRequest, _raft_pb2.BackupReply]
     """For operators: a backup of the cluster's state, from the leader. It includes every write that was acknowledged
     before the call.
     """
-
-    Status: grpc.UnaryUnaryMultiCallable[
-        raftkv.wire.raft_pb2.StatusRequest,
-        raftkv.wire.raft_pb2.StatusReply,
-    ]
+    Status: _grpc.UnaryUnaryMultiCallable[_raft_pb2.StatusRequest, _raft_pb2.StatusReply]
     """The state of this member, and of the cluster as this member knows it. Needs no quorum."""
-
-    InstallSnapshot: grpc.StreamStreamMultiCallable[
-        raftkv.wire.raft_pb2.InstallSnapshotRequest,
-        raftkv.wire.raft_pb2.InstallSnapshotReply,
-    ]
+    InstallSnapshot: _grpc.StreamStreamMultiCallable[_raft_pb2.InstallSnapshotRequest, _raft_pb2.InstallSnapshotReply]
     """Between members: the leader sends its snapshot, in chunks, to a follower that needs entries which the leader has
     already compacted (Raft paper, section 7).
     """
-
-    TimeoutNow: grpc.UnaryUnaryMultiCallable[
-        raftkv.wire.raft_pb2.TimeoutNowRequest,
-        raftkv.wire.raft_pb2.TimeoutNowReply,
-    ]
+    TimeoutNow: _grpc.UnaryUnaryMultiCallable[_raft_pb2.TimeoutNowRequest, _raft_pb2.TimeoutNowReply]
     """Between members: the leader transfers its leadership to the recipient, which starts an election at once
     (dissertation, 3.10).
     """
-
-    ControlStream: grpc.StreamStreamMultiCallable[
-        raftkv.wire.raft_pb2.ControlRequest,
-        raftkv.wire.raft_pb2.ControlReply,
-    ]
+    ControlStream: _grpc.StreamStreamMultiCallable[_raft_pb2.ControlRequest, _raft_pb2.ControlReply]
     """Between members: the same as RequestVote and TimeoutNow, on a connection that is ready before an election. Each
     request gets one reply, in any order.
     """
-
-    ConfirmStream: grpc.StreamStreamMultiCallable[
-        raftkv.wire.raft_pb2.ConfirmRequest,
-        raftkv.wire.raft_pb2.ConfirmReply,
-    ]
+    ConfirmStream: _grpc.StreamStreamMultiCallable[_raft_pb2.ConfirmRequest, _raft_pb2.ConfirmReply]
     """Between members: a leader without a lease asks a voter for its term, to confirm reads (dissertation, 6.4). This
     changes nothing at the voter, and does not wait for its disk. The replies come in the order of the requests.
     """
-
-    CompareState: grpc.UnaryUnaryMultiCallable[
-        raftkv.wire.raft_pb2.CompareStateRequest,
-        raftkv.wire.raft_pb2.CompareStateReply,
-    ]
+    CompareState: _grpc.UnaryUnaryMultiCallable[_raft_pb2.CompareStateRequest, _raft_pb2.CompareStateReply]
     """Between members: asks for the hash of the recipient's state at a log index (raftkv/core/replica/comparison.py)."""
-
-    Identify: grpc.UnaryUnaryMultiCallable[
-        raftkv.wire.raft_pb2.IdentifyRequest,
-        raftkv.wire.raft_pb2.IdentifyReply,
-    ]
+    Identify: _grpc.UnaryUnaryMultiCallable[_raft_pb2.IdentifyRequest, _raft_pb2.IdentifyReply]
     """Between members: a voter checks that a candidate is the process at its member's address, and not a copy."""
-
-    Introduce: grpc.UnaryUnaryMultiCallable[
-        raftkv.wire.raft_pb2.Introduction,
-        raftkv.wire.raft_pb2.Introduction,
-    ]
+    Introduce: _grpc.UnaryUnaryMultiCallable[_raft_pb2.Introduction, _raft_pb2.Introduction]
     """Between members: each tells the other its name, and where it serves clients (raftkv/server/services/membership/profiles.py)."""
-
-    TransferLeadership: grpc.UnaryUnaryMultiCallable[
-        raftkv.wire.raft_pb2.TransferLeadershipRequest,
-        raftkv.wire.raft_pb2.TransferLeadershipReply,
-    ]
+    TransferLeadership: _grpc.UnaryUnaryMultiCallable[_raft_pb2.TransferLeadershipRequest, _raft_pb2.TransferLeadershipReply]
     """For operators: make another member the leader. The reply comes once it leads. FAILED_PRECONDITION: the transfer was
     refused, and nothing has changed. ABORTED: the target was not elected in time, and the old leader continues.
     """
-
-    ChangeMembership: grpc.UnaryUnaryMultiCallable[
-        raftkv.wire.raft_pb2.ChangeMembershipRequest,
-        raftkv.wire.raft_pb2.ChangeMembershipReply,
-    ]
+    ChangeMembership: _grpc.UnaryUnaryMultiCallable[_raft_pb2.ChangeMembershipRequest, _raft_pb2.ChangeMembershipReply]
     """For operators: add a member, remove one, or change its address. Only the leader accepts this call. It replies once
     the change is committed. FAILED_PRECONDITION: the change was refused. RESOURCE_EXHAUSTED: it is not possible at the
     moment, so try again. In both cases nothing has changed.
     """
-
-    Relay: grpc.StreamStreamMultiCallable[
-        raftkv.wire.raft_pb2.RelayRequest,
-        raftkv.wire.raft_pb2.RelayReply,
-    ]
+    Relay: _grpc.StreamStreamMultiCallable[_raft_pb2.RelayRequest, _raft_pb2.RelayReply]
     """Between members: a follower passes a client's call on to the leader, because the call has the header raftkv-relay
     (raftkv/server/api/relay). The leader checks the client's own rights.
     """
-
-    Found: grpc.UnaryUnaryMultiCallable[
-        raftkv.wire.raft_pb2.FoundRequest,
-        raftkv.wire.raft_pb2.FoundReply,
-    ]
+    Found: _grpc.UnaryUnaryMultiCallable[_raft_pb2.FoundRequest, _raft_pb2.FoundReply]
     """For `raftkv init`, at nodes with FOUNDING = init: examines a founding member, and may permit it to help elect the
     first leader. Only for the administrator, and for members that pass such a call on.
     """
 
-class RaftNodeAsyncStub:
-    AppendEntries: grpc.aio.UnaryUnaryMultiCallable[
-        raftkv.wire.raft_pb2.AppendEntriesRequest,
-        raftkv.wire.raft_pb2.AppendEntriesReply,
-    ]
+@_typing.type_check_only
+class RaftNodeAsyncStub(RaftNodeStub):
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    AppendEntries: _aio.UnaryUnaryMultiCallable[_raft_pb2.AppendEntriesRequest, _raft_pb2.AppendEntriesReply]  # type: ignore[assignment]
     """Between members (Raft paper, figure 2)."""
-
-    RequestVote: grpc.aio.UnaryUnaryMultiCallable[
-        raftkv.wire.raft_pb2.RequestVoteRequest,
-        raftkv.wire.raft_pb2.RequestVoteReply,
-    ]
-
-    ServeClient: grpc.aio.UnaryUnaryMultiCallable[
-        raftkv.wire.raft_pb2.ServeClientRequest,
-        raftkv.wire.raft_pb2.ServeClientReply,
-    ]
+    RequestVote: _aio.UnaryUnaryMultiCallable[_raft_pb2.RequestVoteRequest, _raft_pb2.RequestVoteReply]  # type: ignore[assignment]
+    ServeClient: _aio.UnaryUnaryMultiCallable[_raft_pb2.ServeClientRequest, _raft_pb2.ServeClientReply]  # type: ignore[assignment]
     """For clients. A program with its own stubs sets `request`, and reads the first four fields of the reply."""
-
-    ServeClientStream: grpc.aio.StreamStreamMultiCallable[
-        raftkv.wire.raft_pb2.ClientRequest,
-        raftkv.wire.raft_pb2.ClientReply,
-    ]
+    ServeClientStream: _aio.StreamStreamMultiCallable[_raft_pb2.ClientRequest, _raft_pb2.ClientReply]  # type: ignore[assignment]
     """For clients with many requests. They share one stream, and the replies may come in any order. Writes are proposed
     in the order in which they are sent. After a write has failed, the stream refuses all later writes, so that the
     client can send the failed one again before them.
     """
-
-    AppendEntriesStream: grpc.aio.StreamStreamMultiCallable[
-        raftkv.wire.raft_pb2.AppendEntriesRequest,
-        raftkv.wire.raft_pb2.AppendEntriesReply,
-    ]
+    AppendEntriesStream: _aio.StreamStreamMultiCallable[_raft_pb2.AppendEntriesRequest, _raft_pb2.AppendEntriesReply]  # type: ignore[assignment]
     """The same as AppendEntries, but cheaper than a call for each request. The replies come in the order of the requests.
     A leader opens two streams to each follower, so that heartbeats don't wait behind entries. A stream whose first
     request has entries is for entries, otherwise for heartbeats. A new stream replaces the older one of its kind.
     """
-
-    Backup: grpc.aio.UnaryStreamMultiCallable[
-        raftkv.wire.raft_pb2.BackupRequest,
-        raftkv.wire.raft_pb2.BackupReply,
-    ]
+    Backup: _aio.UnaryStreamMultiCallable[_raft_pb2.BackupRequest, _raft_pb2.BackupReply]  # type: ignore[assignment]
     """For operators: a backup of the cluster's state, from the leader. It includes every write that was acknowledged
     before the call.
     """
-
-    Status: grpc.aio.UnaryUnaryMultiCallable[
-        raftkv.wire.raft_pb2.StatusRequest,
-        raftkv.wire.raft_pb2.StatusReply,
-    ]
+    Status: _aio.UnaryUnaryMultiCallable[_raft_pb2.StatusRequest, _raft_pb2.StatusReply]  # type: ignore[assignment]
     """The state of this member, and of the cluster as this member knows it. Needs no quorum."""
-
-    InstallSnapshot: grpc.aio.StreamStreamMultiCallable[
-        raftkv.wire.raft_pb2.InstallSnapshotRequest,
-        raftkv.wire.raft_pb2.InstallSnapshotReply,
-    ]
+    InstallSnapshot: _aio.StreamStreamMultiCallable[_raft_pb2.InstallSnapshotRequest, _raft_pb2.InstallSnapshotReply]  # type: ignore[assignment]
     """Between members: the leader sends its snapshot, in chunks, to a follower that needs entries which the leader has
     already compacted (Raft paper, section 7).
     """
-
-    TimeoutNow: grpc.aio.UnaryUnaryMultiCallable[
-        raftkv.wire.raft_pb2.TimeoutNowRequest,
-        raftkv.wire.raft_pb2.TimeoutNowReply,
-    ]
+    TimeoutNow: _aio.UnaryUnaryMultiCallable[_raft_pb2.TimeoutNowRequest, _raft_pb2.TimeoutNowReply]  # type: ignore[assignment]
     """Between members: the leader transfers its leadership to the recipient, which starts an election at once
     (dissertation, 3.10).
     """
-
-    ControlStream: grpc.aio.StreamStreamMultiCallable[
-        raftkv.wire.raft_pb2.ControlRequest,
-        raftkv.wire.raft_pb2.ControlReply,
-    ]
+    ControlStream: _aio.StreamStreamMultiCallable[_raft_pb2.ControlRequest, _raft_pb2.ControlReply]  # type: ignore[assignment]
     """Between members: the same as RequestVote and TimeoutNow, on a connection that is ready before an election. Each
     request gets one reply, in any order.
     """
-
-    ConfirmStream: grpc.aio.StreamStreamMultiCallable[
-        raftkv.wire.raft_pb2.ConfirmRequest,
-        raftkv.wire.raft_pb2.ConfirmReply,
-    ]
+    ConfirmStream: _aio.StreamStreamMultiCallable[_raft_pb2.ConfirmRequest, _raft_pb2.ConfirmReply]  # type: ignore[assignment]
     """Between members: a leader without a lease asks a voter for its term, to confirm reads (dissertation, 6.4). This
     changes nothing at the voter, and does not wait for its disk. The replies come in the order of the requests.
     """
-
-    CompareState: grpc.aio.UnaryUnaryMultiCallable[
-        raftkv.wire.raft_pb2.CompareStateRequest,
-        raftkv.wire.raft_pb2.CompareStateReply,
-    ]
+    CompareState: _aio.UnaryUnaryMultiCallable[_raft_pb2.CompareStateRequest, _raft_pb2.CompareStateReply]  # type: ignore[assignment]
     """Between members: asks for the hash of the recipient's state at a log index (raftkv/core/replica/comparison.py)."""
-
-    Identify: grpc.aio.UnaryUnaryMultiCallable[
-        raftkv.wire.raft_pb2.IdentifyRequest,
-        raftkv.wire.raft_pb2.IdentifyReply,
-    ]
+    Identify: _aio.UnaryUnaryMultiCallable[_raft_pb2.IdentifyRequest, _raft_pb2.IdentifyReply]  # type: ignore[assignment]
     """Between members: a voter checks that a candidate is the process at its member's address, and not a copy."""
-
-    Introduce: grpc.aio.UnaryUnaryMultiCallable[
-        raftkv.wire.raft_pb2.Introduction,
-        raftkv.wire.raft_pb2.Introduction,
-    ]
+    Introduce: _aio.UnaryUnaryMultiCallable[_raft_pb2.Introduction, _raft_pb2.Introduction]  # type: ignore[assignment]
     """Between members: each tells the other its name, and where it serves clients (raftkv/server/services/membership/profiles.py)."""
-
-    TransferLeadership: grpc.aio.UnaryUnaryMultiCallable[
-        raftkv.wire.raft_pb2.TransferLeadershipRequest,
-        raftkv.wire.raft_pb2.TransferLeadershipReply,
-    ]
+    TransferLeadership: _aio.UnaryUnaryMultiCallable[_raft_pb2.TransferLeadershipRequest, _raft_pb2.TransferLeadershipReply]  # type: ignore[assignment]
     """For operators: make another member the leader. The reply comes once it leads. FAILED_PRECONDITION: the transfer was
     refused, and nothing has changed. ABORTED: the target was not elected in time, and the old leader continues.
     """
-
-    ChangeMembership: grpc.aio.UnaryUnaryMultiCallable[
-        raftkv.wire.raft_pb2.ChangeMembershipRequest,
-        raftkv.wire.raft_pb2.ChangeMembershipReply,
-    ]
+    ChangeMembership: _aio.UnaryUnaryMultiCallable[_raft_pb2.ChangeMembershipRequest, _raft_pb2.ChangeMembershipReply]  # type: ignore[assignment]
     """For operators: add a member, remove one, or change its address. Only the leader accepts this call. It replies once
     the change is committed. FAILED_PRECONDITION: the change was refused. RESOURCE_EXHAUSTED: it is not possible at the
     moment, so try again. In both cases nothing has changed.
     """
-
-    Relay: grpc.aio.StreamStreamMultiCallable[
-        raftkv.wire.raft_pb2.RelayRequest,
-        raftkv.wire.raft_pb2.RelayReply,
-    ]
+    Relay: _aio.StreamStreamMultiCallable[_raft_pb2.RelayRequest, _raft_pb2.RelayReply]  # type: ignore[assignment]
     """Between members: a follower passes a client's call on to the leader, because the call has the header raftkv-relay
     (raftkv/server/api/relay). The leader checks the client's own rights.
     """
-
-    Found: grpc.aio.UnaryUnaryMultiCallable[
-        raftkv.wire.raft_pb2.FoundRequest,
-        raftkv.wire.raft_pb2.FoundReply,
-    ]
+    Found: _aio.UnaryUnaryMultiCallable[_raft_pb2.FoundRequest, _raft_pb2.FoundReply]  # type: ignore[assignment]
     """For `raftkv init`, at nodes with FOUNDING = init: examines a founding member, and may permit it to help elect the
     first leader. Only for the administrator, and for members that pass such a call on.
     """
 
-class RaftNodeServicer(metaclass=abc.ABCMeta):
-    @abc.abstractmethod
+class RaftNodeServicer(metaclass=_abc_1.ABCMeta):
+    @_abc_1.abstractmethod
     def AppendEntries(
         self,
-        request: raftkv.wire.raft_pb2.AppendEntriesRequest,
+        request: _raft_pb2.AppendEntriesRequest,
         context: _ServicerContext,
-    ) -> typing.Union[raftkv.wire.raft_pb2.AppendEntriesReply, collections.abc.Awaitable[raftkv.wire.raft_pb2.AppendEntriesReply]]:
+    ) -> _typing.Union[_raft_pb2.AppendEntriesReply, _abc.Awaitable[_raft_pb2.AppendEntriesReply]]:
         """Between members (Raft paper, figure 2)."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def RequestVote(
         self,
-        request: raftkv.wire.raft_pb2.RequestVoteRequest,
+        request: _raft_pb2.RequestVoteRequest,
         context: _ServicerContext,
-    ) -> typing.Union[raftkv.wire.raft_pb2.RequestVoteReply, collections.abc.Awaitable[raftkv.wire.raft_pb2.RequestVoteReply]]: ...
+    ) -> _typing.Union[_raft_pb2.RequestVoteReply, _abc.Awaitable[_raft_pb2.RequestVoteReply]]: ...
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ServeClient(
         self,
-        request: raftkv.wire.raft_pb2.ServeClientRequest,
+        request: _raft_pb2.ServeClientRequest,
         context: _ServicerContext,
-    ) -> typing.Union[raftkv.wire.raft_pb2.ServeClientReply, collections.abc.Awaitable[raftkv.wire.raft_pb2.ServeClientReply]]:
+    ) -> _typing.Union[_raft_pb2.ServeClientReply, _abc.Awaitable[_raft_pb2.ServeClientReply]]:
         """For clients. A program with its own stubs sets `request`, and reads the first four fields of the reply."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ServeClientStream(
         self,
-        request_iterator: _MaybeAsyncIterator[raftkv.wire.raft_pb2.ClientRequest],
+        request_iterator: _MaybeAsyncIterator[_raft_pb2.ClientRequest],
         context: _ServicerContext,
-    ) -> typing.Union[collections.abc.Iterator[raftkv.wire.raft_pb2.ClientReply], collections.abc.AsyncIterator[raftkv.wire.raft_pb2.ClientReply]]:
+    ) -> _typing.Union[_abc.Iterator[_raft_pb2.ClientReply], _abc.AsyncIterator[_raft_pb2.ClientReply]]:
         """For clients with many requests. They share one stream, and the replies may come in any order. Writes are proposed
         in the order in which they are sent. After a write has failed, the stream refuses all later writes, so that the
         client can send the failed one again before them.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def AppendEntriesStream(
         self,
-        request_iterator: _MaybeAsyncIterator[raftkv.wire.raft_pb2.AppendEntriesRequest],
+        request_iterator: _MaybeAsyncIterator[_raft_pb2.AppendEntriesRequest],
         context: _ServicerContext,
-    ) -> typing.Union[collections.abc.Iterator[raftkv.wire.raft_pb2.AppendEntriesReply], collections.abc.AsyncIterator[raftkv.wire.raft_pb2.AppendEntriesReply]]:
+    ) -> _typing.Union[_abc.Iterator[_raft_pb2.AppendEntriesReply], _abc.AsyncIterator[_raft_pb2.AppendEntriesReply]]:
         """The same as AppendEntries, but cheaper than a call for each request. The replies come in the order of the requests.
         A leader opens two streams to each follower, so that heartbeats don't wait behind entries. A stream whose first
         request has entries is for entries, otherwise for heartbeats. A new stream replaces the older one of its kind.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Backup(
         self,
-        request: raftkv.wire.raft_pb2.BackupRequest,
+        request: _raft_pb2.BackupRequest,
         context: _ServicerContext,
-    ) -> typing.Union[collections.abc.Iterator[raftkv.wire.raft_pb2.BackupReply], collections.abc.AsyncIterator[raftkv.wire.raft_pb2.BackupReply]]:
+    ) -> _typing.Union[_abc.Iterator[_raft_pb2.BackupReply], _abc.AsyncIterator[_raft_pb2.BackupReply]]:
         """For operators: a backup of the cluster's state, from the leader. It includes every write that was acknowledged
         before the call.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Status(
         self,
-        request: raftkv.wire.raft_pb2.StatusRequest,
+        request: _raft_pb2.StatusRequest,
         context: _ServicerContext,
-    ) -> typing.Union[raftkv.wire.raft_pb2.StatusReply, collections.abc.Awaitable[raftkv.wire.raft_pb2.StatusReply]]:
+    ) -> _typing.Union[_raft_pb2.StatusReply, _abc.Awaitable[_raft_pb2.StatusReply]]:
         """The state of this member, and of the cluster as this member knows it. Needs no quorum."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def InstallSnapshot(
         self,
-        request_iterator: _MaybeAsyncIterator[raftkv.wire.raft_pb2.InstallSnapshotRequest],
+        request_iterator: _MaybeAsyncIterator[_raft_pb2.InstallSnapshotRequest],
         context: _ServicerContext,
-    ) -> typing.Union[collections.abc.Iterator[raftkv.wire.raft_pb2.InstallSnapshotReply], collections.abc.AsyncIterator[raftkv.wire.raft_pb2.InstallSnapshotReply]]:
+    ) -> _typing.Union[_abc.Iterator[_raft_pb2.InstallSnapshotReply], _abc.AsyncIterator[_raft_pb2.InstallSnapshotReply]]:
         """Between members: the leader sends its snapshot, in chunks, to a follower that needs entries which the leader has
         already compacted (Raft paper, section 7).
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def TimeoutNow(
         self,
-        request: raftkv.wire.raft_pb2.TimeoutNowRequest,
+        request: _raft_pb2.TimeoutNowRequest,
         context: _ServicerContext,
-    ) -> typing.Union[raftkv.wire.raft_pb2.TimeoutNowReply, collections.abc.Awaitable[raftkv.wire.raft_pb2.TimeoutNowReply]]:
+    ) -> _typing.Union[_raft_pb2.TimeoutNowReply, _abc.Awaitable[_raft_pb2.TimeoutNowReply]]:
         """Between members: the leader transfers its leadership to the recipient, which starts an election at once
         (dissertation, 3.10).
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ControlStream(
         self,
-        request_iterator: _MaybeAsyncIterator[raftkv.wire.raft_pb2.ControlRequest],
+        request_iterator: _MaybeAsyncIterator[_raft_pb2.ControlRequest],
         context: _ServicerContext,
-    ) -> typing.Union[collections.abc.Iterator[raftkv.wire.raft_pb2.ControlReply], collections.abc.AsyncIterator[raftkv.wire.raft_pb2.ControlReply]]:
+    ) -> _typing.Union[_abc.Iterator[_raft_pb2.ControlReply], _abc.AsyncIterator[_raft_pb2.ControlReply]]:
         """Between members: the same as RequestVote and TimeoutNow, on a connection that is ready before an election. Each
         request gets one reply, in any order.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ConfirmStream(
         self,
-        request_iterator: _MaybeAsyncIterator[raftkv.wire.raft_pb2.ConfirmRequest],
+        request_iterator: _MaybeAsyncIterator[_raft_pb2.ConfirmRequest],
         context: _ServicerContext,
-    ) -> typing.Union[collections.abc.Iterator[raftkv.wire.raft_pb2.ConfirmReply], collections.abc.AsyncIterator[raftkv.wire.raft_pb2.ConfirmReply]]:
+    ) -> _typing.Union[_abc.Iterator[_raft_pb2.ConfirmReply], _abc.AsyncIterator[_raft_pb2.ConfirmReply]]:
         """Between members: a leader without a lease asks a voter for its term, to confirm reads (dissertation, 6.4). This
         changes nothing at the voter, and does not wait for its disk. The replies come in the order of the requests.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def CompareState(
         self,
-        request: raftkv.wire.raft_pb2.CompareStateRequest,
+        request: _raft_pb2.CompareStateRequest,
         context: _ServicerContext,
-    ) -> typing.Union[raftkv.wire.raft_pb2.CompareStateReply, collections.abc.Awaitable[raftkv.wire.raft_pb2.CompareStateReply]]:
+    ) -> _typing.Union[_raft_pb2.CompareStateReply, _abc.Awaitable[_raft_pb2.CompareStateReply]]:
         """Between members: asks for the hash of the recipient's state at a log index (raftkv/core/replica/comparison.py)."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Identify(
         self,
-        request: raftkv.wire.raft_pb2.IdentifyRequest,
+        request: _raft_pb2.IdentifyRequest,
         context: _ServicerContext,
-    ) -> typing.Union[raftkv.wire.raft_pb2.IdentifyReply, collections.abc.Awaitable[raftkv.wire.raft_pb2.IdentifyReply]]:
+    ) -> _typing.Union[_raft_pb2.IdentifyReply, _abc.Awaitable[_raft_pb2.IdentifyReply]]:
         """Between members: a voter checks that a candidate is the process at its member's address, and not a copy."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Introduce(
         self,
-        request: raftkv.wire.raft_pb2.Introduction,
+        request: _raft_pb2.Introduction,
         context: _ServicerContext,
-    ) -> typing.Union[raftkv.wire.raft_pb2.Introduction, collections.abc.Awaitable[raftkv.wire.raft_pb2.Introduction]]:
+    ) -> _typing.Union[_raft_pb2.Introduction, _abc.Awaitable[_raft_pb2.Introduction]]:
         """Between members: each tells the other its name, and where it serves clients (raftkv/server/services/membership/profiles.py)."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def TransferLeadership(
         self,
-        request: raftkv.wire.raft_pb2.TransferLeadershipRequest,
+        request: _raft_pb2.TransferLeadershipRequest,
         context: _ServicerContext,
-    ) -> typing.Union[raftkv.wire.raft_pb2.TransferLeadershipReply, collections.abc.Awaitable[raftkv.wire.raft_pb2.TransferLeadershipReply]]:
+    ) -> _typing.Union[_raft_pb2.TransferLeadershipReply, _abc.Awaitable[_raft_pb2.TransferLeadershipReply]]:
         """For operators: make another member the leader. The reply comes once it leads. FAILED_PRECONDITION: the transfer was
         refused, and nothing has changed. ABORTED: the target was not elected in time, and the old leader continues.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ChangeMembership(
         self,
-        request: raftkv.wire.raft_pb2.ChangeMembershipRequest,
+        request: _raft_pb2.ChangeMembershipRequest,
         context: _ServicerContext,
-    ) -> typing.Union[raftkv.wire.raft_pb2.ChangeMembershipReply, collections.abc.Awaitable[raftkv.wire.raft_pb2.ChangeMembershipReply]]:
+    ) -> _typing.Union[_raft_pb2.ChangeMembershipReply, _abc.Awaitable[_raft_pb2.ChangeMembershipReply]]:
         """For operators: add a member, remove one, or change its address. Only the leader accepts this call. It replies once
         the change is committed. FAILED_PRECONDITION: the change was refused. RESOURCE_EXHAUSTED: it is not possible at the
         moment, so try again. In both cases nothing has changed.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Relay(
         self,
-        request_iterator: _MaybeAsyncIterator[raftkv.wire.raft_pb2.RelayRequest],
+        request_iterator: _MaybeAsyncIterator[_raft_pb2.RelayRequest],
         context: _ServicerContext,
-    ) -> typing.Union[collections.abc.Iterator[raftkv.wire.raft_pb2.RelayReply], collections.abc.AsyncIterator[raftkv.wire.raft_pb2.RelayReply]]:
+    ) -> _typing.Union[_abc.Iterator[_raft_pb2.RelayReply], _abc.AsyncIterator[_raft_pb2.RelayReply]]:
         """Between members: a follower passes a client's call on to the leader, because the call has the header raftkv-relay
         (raftkv/server/api/relay). The leader checks the client's own rights.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Found(
         self,
-        request: raftkv.wire.raft_pb2.FoundRequest,
+        request: _raft_pb2.FoundRequest,
         context: _ServicerContext,
-    ) -> typing.Union[raftkv.wire.raft_pb2.FoundReply, collections.abc.Awaitable[raftkv.wire.raft_pb2.FoundReply]]:
+    ) -> _typing.Union[_raft_pb2.FoundReply, _abc.Awaitable[_raft_pb2.FoundReply]]:
         """For `raftkv init`, at nodes with FOUNDING = init: examines a founding member, and may permit it to help elect the
         first leader. Only for the administrator, and for members that pass such a call on.
         """
 
-def add_RaftNodeServicer_to_server(servicer: RaftNodeServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_RaftNodeServicer_to_server(servicer: RaftNodeServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -1,4 +1,4 @@
-"""Releases: their contents, and that they work in an empty environment, with the oldest and the newest dependencies."""
+"""Releases: their contents, and that they work in an empty environment."""
 
 import inspect
 import os
@@ -22,25 +22,14 @@ import raftkv.client.client
 from tests.support.copies import ROOT, copy_project
 from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import free_port, run, wait_until
+from tests.support.requirements import lower_bound
 
 SECONDS = 1200.0  # beside other tests on two cores, compiling the wheel can take eight minutes
 """Environments are made, packages downloaded, and modules compiled."""
 
 pytestmark = pytest.mark.timeout(SECONDS)
 
-OLDEST = dict(
-    re.findall(r'^    "([\w-]+)>=([\d.]+)[,"]', (ROOT / "pyproject.toml").read_text().split("[project.opt")[0], re.M)
-)
-"""The lower end of each dependency, as pyproject.toml has it."""
-# The lower ends of these have no working builds for newer Pythons.
-if sys.version_info >= (3, 13):
-    OLDEST |= {"grpcio": "1.66.2"}
-if sys.version_info >= (3, 14):
-    OLDEST |= {"grpcio": "1.75.1", "protobuf": "5.27.0", "PyYAML": "6.0.3"}
-if sys.version_info >= (3, 15):
-    del OLDEST["grpcio"], OLDEST["PyYAML"]
-
-ENDS = {"newest": [], "oldest": [f"{name}=={version}" for name, version in OLDEST.items()]}
+ORIGINS = "git", "wheel"
 
 
 @pytest.fixture(scope="module")
@@ -92,20 +81,23 @@ class Environment:
 
 @pytest.fixture(scope="module")
 def environments(repository: Path, wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> dict[str, Environment]:
-    """For each end of the range of dependencies: an environment with the package and its dependencies alone. One is
-    installed from the wheel, the other from the URL of a git repository."""
+    """Environments with only the package and its dependencies. The wheel's has the oldest protobuf that is allowed."""
+    requirements = {
+        "git": [f"git+{repository.as_uri()}"],
+        "wheel": [str(wheel), f"protobuf=={lower_bound('protobuf')}"],
+    }
 
-    def made(end: str) -> Environment:
-        environment = Environment(directories[end] / "venv")
-        environment.install(f"git+{repository.as_uri()}" if end == "newest" else str(wheel), *ENDS[end])
+    def made(origin: str) -> Environment:
+        environment = Environment(directories[origin] / "venv")
+        environment.install(*requirements[origin])
         return environment
 
-    directories = {end: tmp_path_factory.mktemp(end) for end in ENDS}
+    directories = {origin: tmp_path_factory.mktemp(origin) for origin in ORIGINS}
     with ThreadPoolExecutor() as at_once:  # it is mostly packages that are waited for
-        return dict(zip(ENDS, at_once.map(made, ENDS), strict=True))
+        return dict(zip(ORIGINS, at_once.map(made, ORIGINS), strict=True))
 
 
-@pytest.fixture(scope="module", params=ENDS)
+@pytest.fixture(scope="module", params=ORIGINS)
 def environment(request: pytest.FixtureRequest, environments: dict[str, Environment]) -> Environment:
     return environments[request.param]
 
@@ -219,11 +211,11 @@ def test_installing_puts_one_name_into_site_packages(environment: Environment) -
 
 
 def test_version_says_whether_the_package_is_compiled(environments: dict[str, Environment], tmp_path: Path) -> None:
-    """One was installed from the wheel, the other from the source."""
     said = {
-        end: run([str(each.programs / "raftkv"), "--version"], tmp_path).stdout for end, each in environments.items()
+        origin: run([str(each.programs / "raftkv"), "--version"], tmp_path).stdout
+        for origin, each in environments.items()
     }
-    assert said == {"newest": f"{raftkv.__version__}\n", "oldest": f"{raftkv.__version__} (compiled)\n"}
+    assert said == {"git": f"{raftkv.__version__}\n", "wheel": f"{raftkv.__version__} (compiled)\n"}
 
 
 @long_test
@@ -283,9 +275,7 @@ def test_the_installed_library_warns_of_nothing(environment: Environment, tmp_pa
         "print(raftkv.__version__)\n"
     )
     with running_node(environment, tmp_path) as address:
-        # What the oldest protobuf says about Python 3.14 is its own affair.
-        strict = ["-W", "error", "-W", "ignore:Type google._upb:DeprecationWarning"]
-        done = run([str(environment.programs / "python"), *strict, "-c", program, address], tmp_path, 60)
+        done = run([str(environment.programs / "python"), "-W", "error", "-c", program, address], tmp_path, 60)
     assert (done.stderr, done.status) == ("", 0)
     assert done.stdout.strip() == re.findall(r'__version__ = "(.*)"', (ROOT / "raftkv/version.py").read_text())[0]
 

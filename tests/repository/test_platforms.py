@@ -102,7 +102,7 @@ def test_intel_macs_get_versions_that_have_wheels(machine, has_wheels):
     listed = (ROOT / "pyproject.toml").read_text().partition("dependencies = [")[2].partition("]")[0]
     requirements = [Requirement(line.split('"')[1]) for line in listed.splitlines() if '"' in line]
     mac = {"sys_platform": "darwin", "platform_machine": machine}
-    for name, version in ("bcrypt", "5.1.0"), ("cryptography", "49.0.0"):
+    for name, version in ("bcrypt", "5.1.0"), ("cryptography", "51.0.1"):
         applying = [
             each for each in requirements if each.name == name and (not each.marker or each.marker.evaluate(mac))
         ]

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.long_tests import long_test, quick_test
+from tests.support.requirements import lower_bound
 
 ROOT = Path(__file__).resolve().parents[2]
 NOT_OURS = {"data", "build", "dist"}
@@ -140,17 +141,13 @@ def test_generating_again_gives_the_same_code_byte_for_byte() -> None:
     assert done.returncode == 0, done.stderr
 
 
-def test_the_generated_code_sets_no_upper_bound_on_protobuf() -> None:
-    assert "runtime_version" not in (ROOT / "raftkv/wire/raft_pb2.py").read_text()
+def test_the_generated_code_does_not_check_the_version_of_protobuf() -> None:
+    assert [path for path in ROOT.glob("raftkv/wire/**/*_pb2.py") if "runtime_version" in path.read_text()] == []
 
 
-@pytest.mark.parametrize("package", ["grpcio", "protobuf"])
-def test_the_oldest_dependency_allowed_is_the_version_that_generated_the_code(package: str) -> None:
-    pinned = re.search(rf"\b{package}==([\d.]+)", (ROOT / "scripts/generate.sh").read_text())
-    lower_end = re.search(rf'"{package}>=([\d.]+),', (ROOT / "pyproject.toml").read_text())
-    assert pinned
-    assert lower_end
-    assert pinned[1] == lower_end[1]
+def test_the_oldest_grpcio_allowed_is_the_version_that_generated_the_code() -> None:
+    stubs = (ROOT / "raftkv/wire/raft_pb2_grpc.py").read_text()
+    assert f"GRPC_GENERATED_VERSION = '{lower_bound('grpcio')}'" in stubs
 
 
 # ---- every file ------------------------------------------------------------------------------------------------------

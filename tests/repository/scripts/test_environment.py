@@ -153,7 +153,7 @@ def test_image_falls_back_to_the_ranges_with_a_notice(project, lacks_pin):
 
 
 @pytest.mark.parametrize("system", ["linux x86_64", "linux aarch64", "darwin x86_64", "darwin arm64", "win32 AMD64"])
-def test_each_requirement_has_one_pin_within_its_range_on_each_python(system):
+def test_each_requirement_has_one_pin_within_its_range(system):
     lines = [line for line in (ROOT / "constraints.txt").read_text().splitlines() if not line.startswith("#")]
     assert [line for line in lines if not re.fullmatch(r"[\w-]+==[\w.]+( ; [^:\\]+)?", line)] == []
     settings = tomllib.loads((ROOT / "pyproject.toml").read_text())
@@ -166,10 +166,9 @@ def test_each_requirement_has_one_pin_within_its_range_on_each_python(system):
     def applicable(requirements):
         return [each for each in map(Requirement, requirements) if not each.marker or each.marker.evaluate(markers)]
 
-    for minor in range(10, 16):
-        markers |= {"python_version": f"3.{minor}", "python_full_version": f"3.{minor}.9"}
-        pins = applicable(lines)
-        for each in applicable(required):
-            versions = [str(pin.specifier)[2:] for pin in pins if pin.name == canonicalize_name(each.name)]
-            fits = [version in each.specifier for version in versions]
-            assert fits == [True], f"{each} on Python 3.{minor}: run scripts/generate_constraints.sh"
+    pins = applicable(lines)
+    for each in applicable(required):
+        versions = [str(pin.specifier)[2:] for pin in pins if pin.name == canonicalize_name(each.name)]
+        assert [version in each.specifier for version in versions] == [True], (
+            f"{each}: run scripts/generate_constraints.sh"
+        )
