@@ -123,6 +123,4 @@ _SMALL: Final[dict[str, Call]] = {
     "Storage.clear": lambda shop: _limits(shop).clear("a"),
     "Storage.reset: one limit": lambda shop: (_limits(shop).incr("a", 60), _limits(shop).reset()),
 }
-TABLE: Final = Table(
-    "adapter", _SMALL, {}, {"Cache.get_backend_timeout": "sends no request", "Cache.aincr": "calls Cache.incr"}
-)
+TABLE: Final = Table("adapter", _SMALL, {}, {"Cache.get_backend_timeout": "sends no request"})

@@ -249,13 +249,14 @@ def _new_cluster(options: dict[str, Any]) -> RaftCluster:
         pytest.fail(f"raft_cluster: {error}", pytrace=False)
 
 
-@pytest.hookimpl(hookwrapper=True)  # this form also works in old versions of pytest
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any]:
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """Add the logs of the running clusters to the report of a failed test, except shared clusters that the test does
     not use."""
-    report = (yield).get_result()
+    report = yield
     module = sys.modules.get("raftkv.testing.cluster")
     if report.failed and module is not None:
         for cluster in module.running:
             if cluster not in _shared.values() or "shared_raft_cluster" in getattr(item, "fixturenames", ()):
                 report.sections.append(("logs of the raftkv cluster", cluster.logs()))
+    return report

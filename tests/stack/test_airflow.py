@@ -1,4 +1,7 @@
-"""Airflow 3.0 with the settings of docs/programming/frameworks.md, and the Flower that comes with it."""
+"""Airflow with the settings of docs/programming/frameworks.md, and the Flower that comes with it.
+
+It runs with the oldest Celery and protobuf that pyproject.toml allows, since those bounds exist for Airflow.
+"""
 
 import json
 import os
@@ -14,10 +17,13 @@ import pytest
 from tests.support.copies import copy_project
 from tests.support.long_tests import long_test
 from tests.support.processes import ROOT, free_addresses, run, wait_until
+from tests.support.requirements import lower_bound
 
-PACKAGES = "apache-airflow==3.0.6", "apache-airflow-providers-celery", "protobuf==4.25.8"
-RELEASED = "2025-08-31"
-"""The packages of this day stand in for Airflow's constraints, which are not on PyPI."""
+PACKAGES = (
+    "apache-airflow[celery]==3.3.2",  # 3.4 excludes Python 3.15
+    f"celery=={lower_bound('celery')}",
+    f"protobuf=={lower_bound('protobuf')}",
+)
 DAG = """
 from datetime import datetime
 from pathlib import Path
@@ -42,15 +48,9 @@ total()
 @pytest.fixture
 def programs(tmp_path):
     """Airflow's environment stays for later runs, which only install raftkv again."""
-    place = ROOT / ".venv-clients/airflow"
+    place = ROOT / ".venv-clients/airflow-3.3"
     install = [sys.executable, "-m", "uv", "pip", "install", "--quiet", "--python", place / "bin/python"]
-    if not (place / "installed").exists():
-        python = run(["bash", "-c", ". scripts/internal/lib.sh && find_python 310 312"], ROOT).stdout.strip()
-        if not python:
-            pytest.skip("Airflow 3.0 needs Python 3.10 to 3.12")
-        subprocess.run([python, "-m", "venv", "--clear", "--without-pip", place], check=True)
-        subprocess.run([*install, "--exclude-newer", RELEASED, *PACKAGES], check=True)
-        (place / "installed").touch()
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", place], check=True)
     subprocess.run([*install, "--reinstall-package", "raftkv", copy_project(tmp_path / "clone"), *PACKAGES], check=True)
     return place / "bin"
 

@@ -93,7 +93,7 @@ class Scheduler(beat.Scheduler):
             return min(delay, PAUSE_S)
         self._watchdog.disarm()
         if self._heap:
-            # Celery 5.5 keeps the old time in the heap if an entry only asks to be checked again later.
+            # Celery 5.6 keeps the old time in the heap if an entry only asks to be checked again later.
             report.expect(max(self._heap[0].time, self._heap[0].entry.default_now().timestamp()))
         elif self._heap is not None:
             report.expect(0)

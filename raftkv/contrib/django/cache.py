@@ -19,7 +19,6 @@ from functools import wraps
 from itertools import batched
 from typing import Any, Final, cast
 
-from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
 from raftkv import Client, Error, NotApplied
@@ -184,10 +183,6 @@ class Cache(BaseCache):
             return _pickled(pickle.loads(data) + delta)
 
         return pickle.loads(cast(bytes, self._client.update(self._key(key, version), add)))
-
-    async def aincr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
-        """Increment atomically. Before Django 6.1, the inherited method reads and then writes."""
-        return await sync_to_async(self.incr)(key, delta, version)
 
     @_in_outage(lambda keys, version=None: {})
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:

@@ -18,9 +18,11 @@ from traceback import format_exception
 from typing import Any, Final, Protocol
 from uuid import uuid4
 
-import django
 from django.db import DEFAULT_DB_ALIAS, close_old_connections, connections
+from django.tasks import base, exceptions, signals
+from django.tasks.backends.base import BaseTaskBackend
 from django.utils import timezone
+from django.utils.json import normalize_json
 from django.utils.module_loading import import_string
 
 from raftkv import Client, Error, Job, Put, Queue, Unchanged
@@ -40,17 +42,6 @@ from raftkv.contrib.common import (
     storable,
 )
 from raftkv.contrib.eviction import warn_of_eviction
-
-if django.VERSION >= (6,):
-    from django.tasks import base, exceptions, signals, task_backends
-    from django.tasks.backends.base import BaseTaskBackend
-    from django.utils.json import normalize_json
-else:
-    from django_tasks import base, exceptions, signals, task_backends
-    from django_tasks.backends.base import BaseTaskBackend
-    from django_tasks.utils import normalize_json
-
-__all__ = ["TaskBackend", "signals", "task_backends"]
 
 type Record = dict[str, Any]
 type Run = Callable[[Record, bool], None]

@@ -2,7 +2,6 @@
 
 import textwrap
 
-import django
 import pytest
 
 from raftkv.testing import RaftCluster
@@ -39,9 +38,6 @@ def run_tests(real, start, tmp_path):
     def run_tests(source="", *arguments, conftest=CONFTEST, **variables):
         for page in "django", "celery", "testing-your-program":
             write_programs(ROOT / f"docs/programming/{page}.md", tmp_path)
-        if django.VERSION < (6,):
-            mails = tmp_path / "mails.py"
-            mails.write_text(mails.read_text().replace("django.tasks", "django_tasks"))
         (tmp_path / "conftest.py").write_text(textwrap.dedent(conftest))
         (tmp_path / "test_it.py").write_text(textwrap.dedent(source))
         real.clear()

@@ -527,17 +527,10 @@ def test_worker_refuses_wrong_arguments(jobs, arguments):
 
 
 @slow_test
-def test_worker_names_the_package_that_django_5_needs_for_tasks(start):
-    program = """
-import sys, django
-from django.core.management import execute_from_command_line
-django.VERSION, sys.modules["django_tasks"] = (5, 2, 0, "final", 0), None
-execute_from_command_line(["manage.py", "raftkv_worker"])
-"""
-    running = start("-c", program, DJANGO_SETTINGS_MODULE="tests.modules.contrib.programs.django_site")
+def test_older_django_is_refused(start):
+    running = start("-c", "import django; django.VERSION = (6, 0, 0, 'final', 0); import raftkv.contrib.django")
     assert running.process.wait(90) == 1
-    [line] = running.output().splitlines()
-    assert "pip install django-tasks" in line
+    assert "needs Django 6.1 or newer" in running.output()
 
 
 def open_when_read(fifo):

@@ -3,7 +3,6 @@
 import re
 import shlex
 
-import django
 import pytest
 
 from tests.support.long_tests import slow_test
@@ -25,8 +24,6 @@ DJANGO, ENQUEUE = first_commands("django")
 def command(start, tmp_path):
     for page in PAGES.values():
         write_programs(page, tmp_path)
-    if django.VERSION < (6,):
-        (tmp_path / "mails.py").write_text((tmp_path / "mails.py").read_text().replace("django.tasks", "django_tasks"))
     return lambda line: start(*shlex.split(re.sub("^celery", "python -m celery", line))[1:])
 
 

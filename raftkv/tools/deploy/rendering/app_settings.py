@@ -62,7 +62,6 @@ app.conf.update(
 
 # ---- Django ----
 # For the command raftkv_worker, also add "raftkv.contrib.django" to INSTALLED_APPS.
-# Before Django 6, tasks need the package django-tasks.
 import os
 
 {set_url}

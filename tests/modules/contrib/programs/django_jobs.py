@@ -7,14 +7,9 @@ import os
 import signal
 import sys
 
-import django
+from django.tasks import task
 
 from tests.modules.contrib.programs.gates import pass_gate
-
-if django.VERSION >= (6,):
-    from django.tasks import task
-else:
-    from django_tasks import task
 
 
 @task

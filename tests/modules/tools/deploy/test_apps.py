@@ -8,7 +8,6 @@ import shutil
 import sys
 from unittest import mock
 
-import django
 import pytest
 
 from raftkv import Absent, AsyncClient, Client, Delete, NotApplied, OutcomeUnknown, Put
@@ -335,8 +334,8 @@ print(mails.greet.enqueue("ann").id)
 def test_printed_django_settings_evict_pages_but_keep_sessions_and_run_tasks(root, settings, start, tmp_path):  # noqa: F811
     own = 'SECRET_KEY = "k"\nINSTALLED_APPS = ["raftkv.contrib.django"]\n'
     (tmp_path / "settings.py").write_text(settings["Django"] + own)
-    module = "django.tasks" if django.VERSION >= (6,) else "django_tasks"
-    (tmp_path / "mails.py").write_text(f"from {module} import task\n@task\ndef greet(name): return 'hello, ' + name\n")
+    mails = "from django.tasks import task\n@task\ndef greet(name): return 'hello, ' + name\n"
+    (tmp_path / "mails.py").write_text(mails)
     start("-m", "django", "raftkv_worker", "--settings", "settings")
     site = start("-c", _DJANGO_CALLS, DJANGO_SETTINGS_MODULE="settings")
     assert site.process.wait(90) == 0

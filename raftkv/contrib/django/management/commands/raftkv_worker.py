@@ -2,13 +2,14 @@
 
 import logging
 from argparse import ArgumentParser
-from importlib.util import find_spec
 from typing import Any
 
-import django
 from django.core.management.base import BaseCommand, CommandError
+from django.tasks import signals, task_backends
 
 from raftkv.contrib.common import LOG
+from raftkv.contrib.django.task_backend import TaskBackend
+from raftkv.contrib.django.worker import Worker
 
 
 class Command(BaseCommand):
@@ -42,17 +43,7 @@ class Command(BaseCommand):
             "tasks cannot set signal handlers",
         )
 
-    def execute(self, *arguments: Any, **options: Any) -> Any:
-        # Check this before Django's system checks, which import the project's views, and with them its tasks.
-        if django.VERSION < (6,) and find_spec("django_tasks") is None:
-            raise CommandError("before Django 6, tasks need another package: pip install django-tasks")
-        return super().execute(*arguments, **options)
-
     def handle(self, *, queues: list[str], backend: str, processes: int, threads: int, **options: Any) -> None:
-        # Imported only now: before Django 6 these modules need django-tasks, for which `execute` checks.
-        from raftkv.contrib.django.task_backend import TaskBackend, signals, task_backends
-        from raftkv.contrib.django.worker import Worker
-
         tasks = task_backends[backend] if backend in task_backends.settings else None
         if not isinstance(tasks, TaskBackend):
             raise CommandError(f'TASKS["{backend}"]["BACKEND"] must be "raftkv.contrib.django.TaskBackend"')
