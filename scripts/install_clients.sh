@@ -32,6 +32,7 @@ system_packages() {
     command -v nghttp >/dev/null && command -v h2load >/dev/null || echo nghttp2-client
     command -v etcdctl >/dev/null || echo etcd-client
     command -v chromium >/dev/null || echo chromium
+    command -v zstd >/dev/null || echo zstd
     command -v systemd-analyze >/dev/null || echo systemd
     [ "${RAFTKV_LONG_TESTS:-0}" != 1 ] || "$place/haproxy" -v >/dev/null 2>&1 ||
         { apt-get update >/dev/null 2>&1; LC_ALL=C apt-cache depends haproxy | awk '$1 == "Depends:" && $2 ~ /^lib/ { print $2 }'; }

@@ -3,6 +3,8 @@
 The client writes the leader's data (raftkv/server/api/native/backup.py) to `<path>.part`, and checks on the way that it
 can be restored. Only when all data is checked and synced does it rename the file to `<path>`. So a file with this name
 is always complete, even if the client or its machine has crashed. The next backup overwrites a remaining `.part`.
+
+A compressed backup is compressed as it arrives, so its plain form is never on the disk.
 """
 
 import os
@@ -25,6 +27,7 @@ from raftkv.common.rpc.errors import RpcError
 from raftkv.common.system.shell import path_problem
 from raftkv.common.system.unpatched_clock import monotonic
 from raftkv.core.state.snapshot_format import Contents, check
+from raftkv.core.storage.compressed_backup import COMPRESSED_SUFFIX, new_compressor
 from raftkv.core.storage.disk import OS_DISK, disk_errors, lock_descriptor, open_descriptor
 from raftkv.core.storage.interface import StorageError
 from raftkv.core.storage.snapshot_file import SnapshotFile
@@ -57,9 +60,12 @@ class BackupInfo:
     """The file's absolute path."""
 
 
-def make_backup(cluster: Cluster, path: str | os.PathLike[str], progress: Progress, saving: Progress) -> BackupInfo:
-    """Ask the leader for a backup, and write it to `path`, which is a directory or does not exist yet. Raises
-    NotApplied, or OutcomeUnknown if the file is complete, but its name may not be durable."""
+def make_backup(
+    cluster: Cluster, path: str | os.PathLike[str], progress: Progress, saving: Progress, *, compress: bool = False
+) -> BackupInfo:
+    """Ask the leader for a backup, and write it to `path`, which is a directory or does not exist yet. With `compress`,
+    the file's name gets the suffix .zst unless it has it. Raises NotApplied, or OutcomeUnknown if the file is complete,
+    but its name may not be durable."""
     if not isinstance(path, str | os.PathLike):
         raise WrongType(f"path must be str or a path, not {type(path).__name__}")
     cluster.check(NOT_DONE)
@@ -72,7 +78,7 @@ def make_backup(cluster: Cluster, path: str | os.PathLike[str], progress: Progre
     if not os.path.isdir(directory):
         raise WrongValue(f"{directory} is no directory: make it, or name a file in another one; {NOT_DONE}")
     try:
-        made = _write(cluster, path, progress, saving)
+        made = _write(cluster, path, progress, saving, compress)
     except StorageError as error:
         # An OSError as the cause means a problem with the local disk, such as a lack of space. Without one, the error
         # says that the received data can't be restored.
@@ -100,17 +106,19 @@ def confirm_backup(cluster: Cluster) -> None:
                 return
 
 
-def stream_backup(cluster: Cluster, write: Callable[[bytes], None], progress: Progress, saving: Progress) -> BackupInfo:
+def stream_backup(
+    cluster: Cluster, write: Callable[[bytes], None], progress: Progress, saving: Progress, *, compress: bool = False
+) -> BackupInfo:
     """Pass a backup to `write`, piece by piece. Call `confirm_backup` once it is stored. Raises NotApplied, or what
     `write` raises."""
     output = _Output(write)
     try:
-        contents = _receive(cluster, output, progress, saving)
+        contents = _receive(cluster, output, progress, saving, compress)
     except StorageError as error:
         raise NotApplied(f"{without_advice(str(error))}; {_NO_BACKUP}", "DATA_LOSS") from None
     write(output.last_piece)
     last = contents.meta.last
-    return BackupInfo(last.index, last.term, contents.keys, contents.size, contents.cluster_id)
+    return BackupInfo(last.index, last.term, contents.keys, output.size, contents.cluster_id)
 
 
 class _Output:
@@ -129,24 +137,27 @@ class _Output:
         self.size += len(data)
 
 
-def _write(cluster: Cluster, path: str, progress: Progress, saving: Progress) -> BackupInfo:
+def _write(cluster: Cluster, path: str, progress: Progress, saving: Progress, compress: bool) -> BackupInfo:
     is_directory = os.path.isdir(path)
+    suffix = COMPRESSED_SUFFIX if compress else ""
+    if not is_directory and not path.endswith(suffix):
+        path += suffix
     part = (os.path.join(path, "raftkv") if is_directory else path) + PART_SUFFIX
     with _locked(part):
         file = SnapshotFile.create(OS_DISK, part, at_disks_pace=False)
         try:
             if not is_directory:
                 _refuse_existing(path)
-            contents = _receive(cluster, file, progress, saving)
+            contents = _receive(cluster, file, progress, saving, compress)
             file.finish()
             if is_directory:
-                path = os.path.join(path, _name_for(contents))
+                path = os.path.join(path, _name_for(contents) + suffix)
             _move(file, path)
         except BaseException:
             file.discard()
             raise
     last = contents.meta.last
-    return BackupInfo(last.index, last.term, contents.keys, contents.size, contents.cluster_id, path)
+    return BackupInfo(last.index, last.term, contents.keys, file.size, contents.cluster_id, path)
 
 
 def _name_for(contents: Contents) -> str:
@@ -161,7 +172,7 @@ def earlier_backups(made: BackupInfo) -> list[Path]:
     that a cluster that was founded anew by mistake can't displace the only copies of the old data.
     """
     own = Path(made.path)
-    name = re.compile(rf"[0-9T.]+Z-{made.cluster_id.hex()}-([0-9]+)\.raftkv")
+    name = re.compile(rf"[0-9T.]+Z-{made.cluster_id.hex()}-([0-9]+)\.raftkv(\.zst)?")
     found = [(int(match[1]), path) for path in own.parent.iterdir() if (match := name.fullmatch(path.name))]
     return [path for index, path in sorted(found, reverse=True) if path != own and index <= made.last_index]
 
@@ -200,16 +211,19 @@ def _locked(path: str) -> BinaryIO:
     return file
 
 
-def _receive(cluster: Cluster, file: SnapshotFile | _Output, progress: Progress, saving: Progress) -> Contents:
-    """Receive and check a backup from the leader. After a failure, this tries again only if no data has arrived yet."""
+def _receive(
+    cluster: Cluster, file: SnapshotFile | _Output, progress: Progress, saving: Progress, compress: bool
+) -> Contents:
+    """Receive and check a backup from the leader. After a failure, this tries again only if nothing is written yet."""
     deadline = monotonic() + cluster.timeout
     backoff = Backoff()
     silence_s = max(cluster.timeout, _MIN_SILENCE_S)
     while True:
+        writer = _CompressingWriter(file) if compress else _Writer(file)
         leader = cluster.leader(deadline, _NO_BACKUP)
         try:
             with closing(cluster.listen(leader, "Backup", BackupRequest(will_confirm=True), silence_s)) as messages:
-                download = _Download(messages, file, progress, saving)
+                download = _Download(messages, writer, progress, saving)
                 contents = check(download)
                 download.finish()
                 return contents
@@ -223,22 +237,59 @@ def _receive(cluster: Cluster, file: SnapshotFile | _Output, progress: Progress,
                 raise NotApplied._because(f"{leader.address}: {error.details}", _NO_BACKUP, error.code.name) from None
 
 
+class _Writer:
+    """Writes the data of one download to the file as it is."""
+
+    def __init__(self, file: SnapshotFile | _Output) -> None:
+        self.file = file
+
+    def begin(self, size: int) -> None:
+        """Take note of the size of all data."""
+
+    def write(self, data: bytes) -> None:
+        self.file.write(data)
+
+    def finish(self) -> None:
+        """Write what is still buffered."""
+
+
+class _CompressingWriter(_Writer):
+    """Writes the data of one download to the file as one zstd frame."""
+
+    def __init__(self, file: SnapshotFile | _Output) -> None:
+        super().__init__(file)
+        try:
+            self._compressor = new_compressor()
+        except ImportError:
+            text = f"this Python was built without zstd: use another one, or omit --compress; {_NO_BACKUP}"
+            raise NotApplied(text, "FAILED_PRECONDITION") from None
+
+    def begin(self, size: int) -> None:
+        self._compressor.set_pledged_input_size(size)  # puts it into the header, for `plain_size`
+
+    def write(self, data: bytes) -> None:
+        if compressed := self._compressor.compress(data):
+            self.file.write(compressed)
+
+    def finish(self) -> None:
+        self.file.write(self._compressor.flush())
+
+
 class _Download:
     """A `SnapshotContent` that can only be read in order: `read` receives the data, and writes it to the file. So
     `check` runs while the leader sends, and the file need not be read again. The methods raise RpcError, NotApplied
     and StorageError."""
 
-    def __init__(
-        self, messages: Iterator[bytes], file: SnapshotFile | _Output, progress: Progress, saving: Progress
-    ) -> None:
+    def __init__(self, messages: Iterator[bytes], writer: _Writer, progress: Progress, saving: Progress) -> None:
         """Wait until the leader has saved its state."""
         self._messages = messages
-        self._file = file
+        self._writer = writer
         self._progress = progress
         self._saving = saving
         self._piece = BytesIO()
         self._position = 0
-        self.name = file.name
+        self._received = 0
+        self.name = writer.file.name
         self.size = 0
         while not self.size:
             if not self._take():
@@ -248,8 +299,8 @@ class _Download:
         assert offset == self._position, "data that has been read is not kept"
         self._position = min(offset + length, self.size)
         parts = [self._piece.read(length)]
-        while self._file.size < min(offset + length, self.size):
-            missing = offset + length - self._file.size
+        while self._received < min(offset + length, self.size):
+            missing = offset + length - self._received
             if not self._take():
                 raise self._wrong_size()
             parts.append(self._piece.read(missing))
@@ -259,8 +310,9 @@ class _Download:
         """Wait for the end of the call, which must bring no more data."""
         while self._take():
             pass
-        if self._file.size != self.size:
+        if self._received != self.size:
             raise self._wrong_size()
+        self._writer.finish()
 
     def _take(self) -> bool:
         """Process the next message. Returns False if the call has ended."""
@@ -268,18 +320,21 @@ class _Download:
         if message is None:
             return False
         reply = BackupReply.FromString(message)
-        file = self._file
         data = reply.data  # each use of the field would copy it
-        self.size = self.size or reply.size
+        if reply.size and not self.size:
+            self.size = reply.size
+            self._writer.begin(self.size)
         self._piece = BytesIO(data)
         if data:
-            if reply.offset != file.size or crc32c(data) != reply.data_checksum:
-                raise NotApplied(f"what came at byte {file.size} is damaged; {_NO_BACKUP}", "DATA_LOSS")
-            file.write(data)
-        self._progress(file.size, self.size)
+            end = self._received + len(data)
+            if reply.offset != self._received or end > self.size or crc32c(data) != reply.data_checksum:
+                raise NotApplied(f"what came at byte {self._received} is damaged; {_NO_BACKUP}", "DATA_LOSS")
+            self._writer.write(data)
+            self._received = end
+        self._progress(self._received, self.size)
         if reply.expected_bytes:
             self._saving(reply.saved_bytes, reply.expected_bytes)
         return True
 
     def _wrong_size(self) -> NotApplied:
-        return NotApplied(f"only {self._file.size} of {self.size} bytes have come; {_NO_BACKUP}", "DATA_LOSS")
+        return NotApplied(f"only {self._received} of {self.size} bytes have come; {_NO_BACKUP}", "DATA_LOSS")

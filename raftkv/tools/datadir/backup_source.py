@@ -19,6 +19,7 @@ from raftkv.tools.console.program import Failed
 from raftkv.tools.datadir.restore import Backup, Survivor, read_backup, read_until_damage
 
 _LISTED: Final = 3
+_SUFFIXES: Final = (".raftkv", ".raftkv.zst")
 
 
 def read_source(path: str, progress: Progress) -> Backup:
@@ -29,7 +30,7 @@ def read_source(path: str, progress: Progress) -> Backup:
     if kept := kept_folders(directory):
         raise Failed(f"{directory}: has only data that were set aside; name its folder {' or '.join(kept)}")
     # Sort by name: a backup's name begins with its time, and unlike the modification time it survives copying.
-    if backups := sorted((name for name in _names(directory) if name.endswith(".raftkv")), reverse=True):
+    if backups := sorted((name for name in _names(directory) if name.endswith(_SUFFIXES)), reverse=True):
         newest = ", ".join(str(directory / name) for name in backups[:_LISTED])
         raise Failed(f"{path}: is a folder; name one of the backup files in it, of which the newest are {newest}")
     backup = read_backup(path, progress)

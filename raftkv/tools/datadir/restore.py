@@ -18,7 +18,7 @@ over from the first would be taken for one of the second.
 import os
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from hashlib import blake2b
 from pathlib import Path
@@ -36,6 +36,7 @@ from raftkv.core.state.machine import FrozenState, StateMachine
 from raftkv.core.state.snapshot_format import check, decode, encode, meta_of
 from raftkv.core.state.sorting import replay
 from raftkv.core.storage import Storage
+from raftkv.core.storage.compressed_backup import CompressedBackup, opened_backup
 from raftkv.core.storage.damage import is_damage
 from raftkv.core.storage.data_directory import (
     IDENTITY,
@@ -48,7 +49,7 @@ from raftkv.core.storage.data_directory import (
     without_system_files,
 )
 from raftkv.core.storage.disk import OS_DISK, READ_BYTES, disk_errors, has_moved, lock_descriptor, read_file
-from raftkv.core.storage.interface import Identity, OtherVersion, StorageError
+from raftkv.core.storage.interface import Identity, OtherVersion, SnapshotContent, StorageError
 from raftkv.core.storage.metadata import Metadata
 from raftkv.core.storage.segment_format import decode_segment_header
 from raftkv.core.storage.segmented_log import SegmentedLog
@@ -71,7 +72,7 @@ _WRAPPERS: Final = {
     b"age-encryption.org/": "age",
 }
 """The first bytes of a backup that was piped through one of these programs. Such a file must not be reported as
-damaged."""
+damaged. zstd is here for a file that was compressed twice."""
 
 UNFINISHED: Final = "unfinished-restore"
 IS_COPY: Final = (
@@ -89,7 +90,7 @@ class Backup:
 
     state: FrozenState
     fingerprint: bytes
-    """A hash of the file."""
+    """A hash of the file's plain form."""
     is_from_etcd: bool = False
     warnings: Sequence[str] = ()
     configuration: Configuration = NO_MEMBERS
@@ -123,7 +124,7 @@ def memory_warning(path: str) -> str:
     backup gets no warning, since `read_backup` says what is wrong with it."""
     memory = measure_memory()
     budget = peak_budget(memory)
-    with suppress(StorageError), closing(SnapshotFile.open(OS_DISK, path)) as file:
+    with suppress(StorageError, ImportError), opened_backup(path) as file:
         # A small file certainly fits, and need not be read twice.
         if os.path.isfile(path) and MOST_COUNTED_PER_BYTE * file.size > budget:
             is_etcds = is_database(file.read(0, PAGE_BYTES))
@@ -147,20 +148,36 @@ def read_backup(path: str, progress: Progress, fingerprint: bytes = b"") -> Back
         advice = "check the name"
     elif os.path.isdir(path):
         advice = "name one of the backup files in it"
-    with _advising(advice), disk_errors(path), _locked(path), closing(SnapshotFile.open(OS_DISK, path)) as file:
+    with _advising(advice), disk_errors(path), _locked(path), _opened(path) as file:
         for start, program in _WRAPPERS.items():
             if file.read(0, len(start)) == start:
-                raise Failed(f"{path}: written by {program}; unpack it with `{program} -d` first")
+                raise _must_unpack(path, program)
         if not is_database(file.read(0, PAGE_BYTES)):
             progress("reading", 0, 0)
             meta, state = decode(file)  # before the hash, so that a wrong, large file is refused at once
             fingerprint = fingerprint or _hash(file, progress)
             return Backup(state, fingerprint, configuration=configuration_of(meta, NO_MEMBERS))
+        if isinstance(file, CompressedBackup):  # etcd's pages can't be read in order
+            raise _must_unpack(path, "zstd")
         fingerprint = fingerprint or _hash(file, progress)
         # All members need the same key for tokens, and only those who have the file may know it.
         token_key = blake2b(fingerprint, digest_size=32, person=b"token key").digest()
         state, warnings = read_database(file, full_settings(NodeConfig(), b""), token_key, progress)
     return Backup(state, fingerprint, True, [*warnings, *_above_default_limits(state)])
+
+
+@contextmanager
+def _opened(path: str) -> Iterator[SnapshotContent]:
+    with ExitStack() as stack:
+        try:
+            file = stack.enter_context(opened_backup(path))
+        except ImportError:
+            raise Failed(f"{path}: this Python was built without zstd; unpack the file with `zstd -d` first") from None
+        yield file
+
+
+def _must_unpack(path: str, program: str) -> Failed:
+    return Failed(f"{path}: written by {program}; unpack it with `{program} -d` first")
 
 
 def _read_etcds_member(member: Path, progress: Progress) -> Backup:
@@ -178,7 +195,7 @@ def _read_etcds_member(member: Path, progress: Progress) -> Backup:
     return replace(backup, warnings=[warning for warning in backup.warnings if warning != NOT_A_SNAPSHOT])
 
 
-def _hash(file: SnapshotFile, progress: Progress) -> bytes:
+def _hash(file: SnapshotContent, progress: Progress) -> bytes:
     hasher = blake2b(digest_size=16)
     for offset in range(0, file.size, READ_BYTES):
         progress("checking", offset, file.size)

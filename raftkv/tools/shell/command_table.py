@@ -466,12 +466,12 @@ COMMANDS: Final = {
             options={"force": None},
         ),
         Command(
-            "BACKUP path [--keep N] [--metrics FILE] [--stdout]",
+            "BACKUP path [--compress] [--keep N] [--metrics FILE] [--stdout]",
             "save a backup of the cluster's data to a new file",
             backups.backup,
             (0, 1),
             changes=True,
-            options={"keep": number, "metrics": backups.metrics_file, "stdout": None},
+            options={"compress": None, "keep": number, "metrics": backups.metrics_file, "stdout": None},
             takes_any_word=True,
         ),
         Command(

@@ -389,10 +389,12 @@ DETAILS: Final[Mapping[str, Details]] = {
         "If the path is a directory, the file's name consists of the time in UTC, the cluster's id and the index of "
         "the last log entry.",
         {
-            "--keep N": "delete all but the latest N backups in the directory. They are deleted only after the new one "
-            "has been checked and synced, so the disk needs room for one more. Only files with such a name are "
-            "deleted, and only those of the same cluster. A restore creates a new cluster, so you have to delete the "
-            "old cluster's backups yourself",
+            "--compress": "compress the backup with zstd, and add `.zst` to the file's name unless it ends with that. "
+            "Without this option, a backup is plain whatever its name. Commands that read backups accept both forms",
+            "--keep N": "delete all but the latest N backups in the directory, whether they are compressed or not. "
+            "They are deleted only after the new one has been checked and synced, so the disk needs room for one more. "
+            "Only files with such a name are deleted, and only those of the same cluster. A restore creates a new "
+            "cluster, so you have to delete the old cluster's backups yourself",
             "--metrics FILE": "write the time of the backup to this file, for the textfile collector of Prometheus' "
             "node exporter. Its name must end with `.prom`",
             "--stdout": "instead of the path: write the backup to a pipe or an empty file, and all messages to stderr, "
@@ -403,7 +405,7 @@ DETAILS: Final[Mapping[str, Details]] = {
         "If a node uses the same file system, the command leaves free space for it: 128 MiB plus three times the size "
         "of the backup. It assumes that it shares a file system with a node if a member reports the same amount of "
         "free space, or if a member on this machine does not respond. --stdout and the library's method `backup` do "
-        "not check the free space.",
+        "not check the free space. The check uses the sizes of backups before compression.",
         "With --keep, a new backup may temporarily use half of the node's reserved space. When the backup is complete, "
         "the command frees that space again by deleting the oldest backups, and prints a warning for each. It does not "
         "delete the latest two backups for this purpose. Nor does it delete backups that are more than twice as large "

@@ -88,12 +88,26 @@ do_probe() {
     wait
 }
 
+# back_up_with FUNCTION
+back_up_with() {
+    "$1" >"$work/backup" 2>&1 || fail "$(cat "$work/backup" && echo "to continue without a backup, add --no-backup")"
+}
+
+# new_backup SUFFIX: prints the latest backup with this suffix since the step began, or nothing.
+new_backup() {
+    find "$(backup_folder)/" -maxdepth 1 -name "*$1" -newer "$work/began" | sort | tail -n 1
+}
+
 # do_back_up [--resumed]: with the option, a member runs the wanted program already.
 # `BACKUP --keep` deletes only the names that it has given, and a second link takes no space.
 do_back_up() {
     touch "$work/began"
-    make_backup >"$work/backup" 2>&1 || fail "$(cat "$work/backup" && echo "to continue without a backup, add --no-backup")"
-    made=$(find "$(backup_folder)/" -maxdepth 1 -name '*.raftkv' -newer "$work/began" | sort | tail -n 1)
+    back_up_with make_backup
+    # Under systemd, the operator may have added --compress to the unit. But 2.0.0 restores only a plain backup.
+    if [ -z "$(new_backup .raftkv)" ] && [ -n "$(new_backup .raftkv.zst)" ]; then
+        back_up_with make_plain_backup
+    fi
+    made=$(new_backup .raftkv)
     [ -n "$made" ] || fail "the backup is not in $(backup_folder); save a backup yourself, and then add --no-backup"
     build=$(wanted_build)
     ending=-before-upgrade${build:+-to-$build}.raftkv

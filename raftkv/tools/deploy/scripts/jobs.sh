@@ -102,7 +102,7 @@ beside_backups() {
 # shellcheck disable=SC2016 # the pod's shell expands these
 backups() {
     if [ $# = 0 ]; then
-        beside_backups 'ls -- *.raftkv 2>/dev/null || echo "there is no backup yet" >&2' </dev/null
+        beside_backups 'ls | grep -E "[.]raftkv([.]zst)?$" || echo "there is no backup yet" >&2' </dev/null
     else
         [ ! -t 1 ] || fail "redirect the backup to a file, as in: $0 $1 >$1"
         beside_backups 'cat -- "$1"' "$1" </dev/null

@@ -50,8 +50,8 @@ find_member() {
 }
 
 list_backups() {
-    for file in "$(backup_folder)"/*.raftkv; do
-        [ ! -e "$file" ] || echo "${file##*/}"
+    for file in "$(backup_folder)"/*; do
+        case $file in *.raftkv | *.raftkv.zst) echo "${file##*/}" ;; esac
     done
 }
 

@@ -78,6 +78,13 @@ make_backup() {
     return $result
 }
 
+# Runs with the settings of the backup's unit, but without the options of its command.
+make_plain_backup() {
+    command=$(node_command "$unit_folder/raftkv.service")
+    run_unit "$unit_folder/raftkv-backup.service" TimeoutStartSec=50min "${command%raftkv-node*}raftkv" \
+        BACKUP "$(backup_folder)"
+}
+
 # Prints why the last backup has failed, or nothing.
 backup_failure() {
     set -- "$(unit_property Result raftkv-backup.service)" "$(unit_property InvocationID raftkv-backup.service)"
@@ -97,7 +104,8 @@ data_folder() {
 }
 
 backup_folder() {
-    service_lines "$unit_folder/raftkv-backup.service" | sed -n 's|^ExecStart=.* BACKUP \(/[^ ]*\).*|\1|p' |
+    service_lines "$unit_folder/raftkv-backup.service" |
+        sed -n 's/ --compress / /; s|^ExecStart=.* BACKUP \(/[^ ]*\).*|\1|p' |
         tail -n 1 | grep . || echo "$root/var/lib/raftkv-backup"
 }
 

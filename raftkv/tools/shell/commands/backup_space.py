@@ -9,6 +9,7 @@ import shutil
 import socket
 import sys
 from contextlib import suppress
+from itertools import accumulate
 from pathlib import Path
 from typing import Final
 
@@ -21,6 +22,7 @@ from raftkv.common.protocol.shortages import COPIES_ON_DISK, LOG_RESERVE_BYTES, 
 from raftkv.common.rpc.errors import RpcError
 from raftkv.common.system import timed_waits
 from raftkv.common.system.unpatched_clock import monotonic
+from raftkv.core.storage.compressed_backup import plain_size
 from raftkv.wire.raft_pb2 import StatusReply, StatusRequest
 
 _MAX_SHRINKAGE: Final = 2
@@ -31,32 +33,34 @@ _ASK_S: Final = 4.0
 s."""
 
 
-def check_space(cluster: Cluster, directory: str, size: int, keep: int) -> list[Path]:
-    """Raise NotApplied unless a backup of `size` bytes leaves the nodes enough disk space.
+def check_space(cluster: Cluster, directory: str, size: int, keep: int) -> dict[Path, int]:
+    """Raise NotApplied unless a backup of `size` bytes leaves the nodes enough disk space. `size` is that of the plain
+    form, since it is not known yet how well the data compresses.
 
-    With `keep`, this returns the old backups that must be deleted to free that space. They are deleted only once the
-    new backup is complete, since that backup may still fail. Until then, the new backup may take half of the space that
-    is reserved for the nodes.
+    With `keep`, this returns the old backups that may have to be deleted to free that space, each with the size of the
+    new file above which it must go. They are deleted only once the new backup is complete, since that backup may still
+    fail. Until then, the new backup may take half of the space that is reserved for the nodes.
     """
     reserve = LOG_RESERVE_BYTES + COPIES_ON_DISK * size
     try:
         total, _, free = shutil.disk_usage(directory)
     except OSError:
-        return []
+        return {}
     missing = size + reserve - free
     if missing <= 0 or not total:  # some file systems report no sizes
-        return []
+        return {}
     try:
         address = _node_beside(cluster, directory)
         if address is None:
-            return []
+            return {}
         earlier = _earlier(cluster, directory) if keep else []
         # Never delete the latest old backup for space, unless --keep 1 deletes it anyway.
         candidates = earlier[min(keep - 1, 1) :]
-        larger = {path for path in earlier[: keep - 1] if path.lstat().st_size > _MAX_SHRINKAGE * size}
+        larger = {path for path in earlier[: keep - 1] if _may_be_much_larger(path, size)}
         old = _oldest([path for path in candidates if path not in larger], missing)
         if old and missing <= reserve // 2:
-            return old
+            spaces = accumulate((path.lstat().st_size for path in old), initial=free - reserve)
+            return dict(zip(old, spaces, strict=False))
         by_hand = _oldest(earlier[1:], missing) or _oldest(earlier, missing)
     except OSError as error:
         raise NotApplied(f"{error.filename}: {error.strerror}; no backup was made", "FAILED_PRECONDITION") from None
@@ -67,11 +71,19 @@ def check_space(cluster: Cluster, directory: str, size: int, keep: int) -> list[
             f"to another disk if you need them, and delete them here: {' '.join(path.name for path in by_hand)}"
         )
     raise NotApplied(
-        f"{directory}: has {free >> 20} MiB free, but the backup takes {size / (1 << 20):.1f} MiB, and the node at "
-        f"{address}, which seems to use the same file system, needs {reserve >> 20} MiB of room to work; {advice}; "
+        f"{directory}: has {free >> 20} MiB free, but the backup takes up to {size / (1 << 20):.1f} MiB, and the node "
+        f"at {address}, which seems to use the same file system, needs {reserve >> 20} MiB of room to work; {advice}; "
         "no backup was made, and the earlier ones are kept",
         "FAILED_PRECONDITION",
     )
+
+
+def _may_be_much_larger(old: Path, size: int) -> bool:
+    """Compare the plain sizes, since a small compressed file may have far more keys than the new backup."""
+    with suppress(OSError):  # it may belong to another user
+        if (old_size := plain_size(old)) is not None:
+            return old_size > _MAX_SHRINKAGE * size
+    return True
 
 
 def _node_beside(cluster: Cluster, directory: str) -> str | None:

@@ -35,7 +35,12 @@ _BACKLOG_PIECES: Final = 1024
 
 
 def backup(
-    client: Client, path: bytes | None = None, keep: int = 0, metrics: Path | None = None, stdout: bool = False
+    client: Client,
+    path: bytes | None = None,
+    keep: int = 0,
+    metrics: Path | None = None,
+    stdout: bool = False,
+    compress: bool = False,
 ) -> str:
     if stdout and (keep or metrics):
         raise UsageError("--keep and --metrics need a path: with --stdout, another program stores the backup")
@@ -43,18 +48,18 @@ def backup(
         raise UsageError("expected BACKUP path, or BACKUP --stdout")
     if path in (b"-", b"/dev/stdout"):
         raise UsageError("to write the backup to standard output, give --stdout in place of the path")
-    return _to_stdout(client) if path is None else _to_file(client, path, keep, metrics)
+    return _to_stdout(client, compress) if path is None else _to_file(client, path, keep, metrics, compress)
 
 
-def _to_stdout(client: Client) -> str:
+def _to_stdout(client: Client, compress: bool) -> str:
     from raftkv.client.backup_file import confirm_backup, stream_backup
 
     if sys.__stdout__ is None or is_terminal(sys.stdout):
-        raise UsageError("--stdout needs a pipe or a file, as in: raftkv BACKUP --stdout | gzip > backup.gz")
+        raise UsageError("--stdout needs a pipe or a file, as in: raftkv BACKUP --stdout > backup.raftkv")
     _check_output_is_exclusive()
     try:
         with closing(_Backlog()) as backlog:
-            made = _with_progress(partial(stream_backup, cluster_of(client), backlog.add))
+            made = _with_progress(partial(stream_backup, cluster_of(client), backlog.add, compress=compress))
         backlog.written.result()
         if (output := _file_of(sys.stdout)) and stat.S_ISREG(output.st_mode):
             os.fsync(sys.stdout.fileno())
@@ -129,20 +134,20 @@ def _summary(made: BackupInfo) -> str:
     return f"OK: {show_keys(made.keys)}, as of log entry {made.last_index}, in {made.size} bytes"
 
 
-def _to_file(client: Client, path: bytes, keep: int, metrics: Path | None) -> str:
+def _to_file(client: Client, path: bytes, keep: int, metrics: Path | None, compress: bool) -> str:
     from raftkv.client.backup_file import earlier_backups  # imported here, since it imports the storage, which is slow
 
     place = os.path.expanduser(to_file_name(path))
     is_directory = os.path.isdir(place)
     if keep and not is_directory:
         raise UsageError(f"--keep needs a directory, and {place} is none: make it first")
-    displaced: list[Path] = []
-    made = _with_progress(partial(_leaving_space, client, place, keep, displaced))
+    displaced: dict[Path, int] = {}
+    made = _with_progress(partial(_leaving_space, client, place, keep, compress, displaced))
     text = _summary(made)
     try:
         for old in earlier_backups(made)[keep - 1 :] if keep else ():
             old.unlink(missing_ok=True)
-        for old in filter(Path.exists, displaced):
+        for old in [each for each, space in displaced.items() if made.size > space and each.exists()]:
             old.unlink(missing_ok=True)
             notify(f"warning: deleted {old} early, to leave a node room on this file system; free some space")
         if metrics:
@@ -150,13 +155,20 @@ def _to_file(client: Client, path: bytes, keep: int, metrics: Path | None) -> st
     except OSError as error:
         problem = f"{error.filename or metrics}: {error.strerror}"
         raise OutcomeUnknown(f"{problem}; the backup {made.path} is complete", "FAILED_PRECONDITION") from None
-    return f"{text}: {made.path}" if is_directory else text
+    return f"{text}: {made.path}" if is_directory or compress else text
 
 
 def _leaving_space(
-    client: Client, place: str, keep: int, displaced: list[Path], progress: Progress, saving: Progress
+    client: Client,
+    place: str,
+    keep: int,
+    compress: bool,
+    displaced: dict[Path, int],
+    progress: Progress,
+    saving: Progress,
 ) -> BackupInfo:
-    """Make a backup if it leaves the nodes enough space. Old backups that must go for it are added to `displaced`."""
+    """Make a backup if it leaves the nodes enough space. The result of `check_space` is added to `displaced`."""
+    from raftkv.client.backup_file import make_backup
     from raftkv.tools.shell.commands.backup_space import check_space
 
     directory = place if os.path.isdir(place) else os.path.dirname(os.path.abspath(place))
@@ -166,10 +178,10 @@ def _leaving_space(
         nonlocal is_checked
         if size and not is_checked:
             is_checked = True
-            displaced.extend(check_space(cluster_of(client), directory, size, keep))
+            displaced.update(check_space(cluster_of(client), directory, size, keep))
         progress(done, size)
 
-    return client.backup(place, check_first, saving)
+    return make_backup(cluster_of(client), place, check_first, saving, compress=compress)
 
 
 def metrics_file(text: str) -> Path:

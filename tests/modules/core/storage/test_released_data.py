@@ -10,6 +10,7 @@ quotas (version 7 of the log, format 5 of snapshots). `machine-10` is the first 
 (format 6 of snapshots). `machine-11` is the first with ordering keys and pauses.
 `identities` has the file `identity` of node 1 of `log-5` with each optional field.
 `recovery` has that node in the middle of `raftkv recover --replaces-original`, with ancestors in identity and snapshot.
+`compressed` has a file of `BACKUP --compress`, of a node with the keys `colour` and `user/0` to `user/99`.
 
 The other samples are single directories of versions before the first release:
 
@@ -48,7 +49,7 @@ from raftkv.server.peers.bootstrap.start import is_former_list
 from raftkv.server.peers.membership import hash_token
 from raftkv.server.services.admission.states import ServingState, State
 from raftkv.server.services.observation.job_list import describe_failed_job, first_jobs
-from raftkv.tools.datadir.restore import read_survivor
+from raftkv.tools.datadir.restore import read_backup, read_survivor
 from tests.support.long_tests import slow_variants
 from tests.support.machines import digest_of
 from tests.support.snapshots import NoSaver
@@ -88,6 +89,12 @@ def state_of(storage):
 
 def keys_of(machine):
     return {key: machine.get(key) for key in machine.all_keys()}
+
+
+def test_compressed_backup_can_be_opened():
+    machine = StateMachine()
+    machine.restore(read_backup(str(SAMPLES / "compressed/backup.raftkv.zst"), lambda *_: None).state)
+    assert keys_of(machine) == {b"colour": b"blue"} | {b"user/%d" % n: b'{"id": %d}' % n for n in range(100)}
 
 
 @pytest.mark.parametrize("data", RELEASES, ids=lambda data: f"{data.parts[-3]}-{data.parent.name}")

@@ -396,10 +396,10 @@ def test_snapshot_within_a_data_directory_gets_a_warning(run):
 
 def test_folder_of_backups_lists_the_newest(run):
     Path("hourly").mkdir()
-    for name in "2029.raftkv", "2026.raftkv", "2028.raftkv", "2027.raftkv", "raftkv.part":
+    for name in "2029.raftkv", "2026.raftkv", "2028.raftkv.zst", "2027.raftkv", "raftkv.part":
         Path("hourly", name).touch()
     for text in exported("hourly")[2], run("--backup=hourly", status=1):
-        assert "newest are hourly/2029.raftkv, hourly/2028.raftkv, hourly/2027.raftkv" in text
+        assert "newest are hourly/2029.raftkv, hourly/2028.raftkv.zst, hourly/2027.raftkv" in text
 
 
 @pytest.mark.parametrize("bump", [None, 0, 1000])

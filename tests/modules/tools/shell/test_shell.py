@@ -45,11 +45,11 @@ def test_second_ctrl_c_leaves_a_client_that_works(cluster, monkeypatch):
 
 
 def test_ctrl_c_at_the_end_of_a_backup_does_not_claim_that_nothing_was_done(cluster, monkeypatch):
-    def backup(client, path, progress, saving):
+    def backup(cluster, path, progress, saving, compress):
         press_ctrl_c()
         return BackupInfo(1, 1, 1, 1, b"")
 
-    monkeypatch.setattr(Client, "backup", backup)
+    monkeypatch.setattr("raftkv.client.backup_file.make_backup", backup)
     out = io.TextIOWrapper(io.BytesIO())
     shell = Shell(Client(cluster.addresses), out, as_json=False)
     with pytest.raises(KeyboardInterrupt):

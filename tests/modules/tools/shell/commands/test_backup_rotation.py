@@ -1,5 +1,6 @@
 """Which backups go, and when, if a node needs their space. The disk's figures and the download are stand-ins."""
 
+from compression import zstd
 from contextlib import nullcontext
 from unittest.mock import Mock
 
@@ -12,6 +13,24 @@ from raftkv.tools.shell.commands.backups import backup
 CLUSTER = bytes(16)
 SIZE = 10 << 20
 """Such a backup needs 168 MiB of free space."""
+
+
+def stand_in(monkeypatch, free_mib, path, file_size, breaks_off=False):
+    """Return a client whose backup of SIZE bytes goes to this file."""
+
+    def download(cluster, place, progress, saving, compress):
+        progress(0, SIZE)
+        if breaks_off:
+            raise NotApplied("broken off", "UNAVAILABLE")
+        path.touch()
+        return BackupInfo(100, 1, 0, file_size, CLUSTER, str(path))
+
+    client = Mock()
+    client._cluster.leader().status.cluster_id = CLUSTER
+    monkeypatch.setattr("raftkv.client.backup_file.make_backup", download)
+    monkeypatch.setattr("shutil.disk_usage", lambda _: (1 << 30, 0, free_mib << 20))
+    monkeypatch.setattr("raftkv.tools.shell.commands.backup_space._node_beside", lambda *_: "node:1")
+    return client
 
 
 @pytest.mark.parametrize(
@@ -40,18 +59,37 @@ def test_only_a_complete_backup_displaces_others(
         with path.open("wb") as file:
             file.truncate(mib << 20)
 
-    def download(place, progress, saving):
-        progress(0, SIZE)
-        if error == "broken off":
-            raise NotApplied(error, "UNAVAILABLE")
-        paths[-1].touch()
-        return BackupInfo(len(earlier), 1, 0, SIZE, CLUSTER, str(paths[-1]))
-
-    client, metrics = Mock(backup=download), tmp_path / "backup.prom"
-    client._cluster.leader().status.cluster_id = CLUSTER
-    monkeypatch.setattr("shutil.disk_usage", lambda _: (1 << 30, 0, free_mib << 20))
-    monkeypatch.setattr("raftkv.tools.shell.commands.backup_space._node_beside", lambda *_: "node:1")
+    client = stand_in(monkeypatch, free_mib, paths[-1], SIZE, breaks_off=error == "broken off")
+    metrics = tmp_path / "backup.prom"
     with pytest.raises(NotApplied, match=error) if error else nullcontext():
         backup(client, bytes(tmp_path), keep, metrics)
     assert [index for index, path in enumerate(paths) if path.exists()] == left
     assert (metrics.exists(), capsys.readouterr().err.count(" early,")) == (not error, warnings)
+
+
+def compressed_backups(folder, plain_size):
+    """Write five backups of 3 MiB, and return their paths with that of the next one."""
+    paths = [folder / f"2026Z-{CLUSTER.hex()}-{index}.raftkv.zst" for index in range(6)]
+    compressor = zstd.ZstdCompressor()
+    compressor.set_pledged_input_size(plain_size)
+    start = compressor.compress(b"RAFTSNAP", compressor.FLUSH_BLOCK)
+    for path in paths[:-1]:
+        with path.open("wb") as file:
+            file.write(start)
+            file.truncate(3 << 20)
+    return paths
+
+
+@pytest.mark.parametrize(("new_mib", "deleted"), [(2, 0), (3, 1), (5, 1), (6, 2), (10, 3)])
+def test_compressed_backup_displaces_only_as_much_as_it_takes(new_mib, deleted, tmp_path, monkeypatch):
+    paths = compressed_backups(tmp_path, SIZE)
+    backup(stand_in(monkeypatch, 160, paths[-1], new_mib << 20), bytes(tmp_path), 8, compress=True)
+    assert sorted(tmp_path.iterdir()) == paths[deleted:]
+
+
+@pytest.mark.parametrize("plain_size", [3 * SIZE, None])
+def test_compressed_backups_that_may_have_many_more_keys_are_not_displaced(plain_size, tmp_path, monkeypatch):
+    paths = compressed_backups(tmp_path, plain_size)
+    with pytest.raises(NotApplied, match="over twice as large"):
+        backup(stand_in(monkeypatch, 160, paths[-1], SIZE), bytes(tmp_path), 8)
+    assert sorted(tmp_path.iterdir()) == paths[:-1]

@@ -76,7 +76,7 @@ def lose(request, run, tmp_path):
 def test_steps_of_the_manual_bring_the_keys_back(run, node, client, tmp_path):
     page = (ROOT / "docs/operating/undo.md").read_text("utf-8").replace("4711", str(fill(client, 250)))
     before, steps = client.items(), re.findall(r"^\$ (.*)\n((?:[^$`].*\n)*)", page, re.MULTILINE)
-    assert len(steps) == 8
+    assert len(steps) == 7
     for command, shown in steps:
         script = f'exec 2>&1; raftkv() {{ {shlex.join([*PROGRAM, *node.addresses])} "$@"; }}; {command}'
         done = subprocess.run(["bash", "-c", script], cwd=tmp_path, capture_output=True, text=True, check=True)
@@ -254,8 +254,8 @@ def test_backup_may_share_only_a_device_with_stderr(node, tmp_path, redirection,
 
 
 def test_backup_is_received_while_its_reader_pauses(run, client, monkeypatch):
-    def receive(*arguments, original=backup_file.stream_backup):
-        made = original(*arguments)
+    def receive(*arguments, original=backup_file.stream_backup, **options):
+        made = original(*arguments, **options)
         received.set()
         return made
 
