@@ -1,5 +1,5 @@
 # The manual as a site: `mkdocs serve` shows it, `mkdocs build` writes build/site. Both need the extra `docs`,
-# and Node.js with npm for the playground.
+# and Node.js 26 with npm for the playground.
 site_name: raftkv
 repo_url: !ENV REPOSITORY_URL # .github/workflows/site.yml sets it
 site_dir: build/site

@@ -34,7 +34,8 @@ if [ ! -d tests/__pycache__ ]; then
     wait
 fi
 status=0
-# The replay on the last release is too slow for these. It runs if a folder is named, and in .ci/run.
-"${pytest[@]}" --tier=quick --no-replay "${workers[@]}" || status=$?
+# The replay on the last release is slow. It runs if a folder is named, and in .ci/run, which sets this variable.
+[ "${REPLAY:-}" = 1 ] || pytest+=(--no-replay)
+"${pytest[@]}" --tier=quick "${workers[@]}" || status=$?
 echo "These were the quick tests. For more, name a folder (scripts/test.sh tests/modules/client), or run .ci/run."
 exit "$status"

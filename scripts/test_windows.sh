@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Runs tests with Python for Windows, under Wine. The arguments after the version go to pytest.
+# Runs tests with Python 3.14 for Windows, under Wine. Arguments go to pytest.
 #
-#   scripts/test_windows.sh 3.14                            tests/windows, the storage, and data moved from and to Linux
-#   scripts/test_windows.sh 3.12 tests/windows -k backup    some tests
+#   scripts/test_windows.sh                            tests/windows, the storage, and data moved from and to Linux
+#   scripts/test_windows.sh tests/windows -k backup    some tests
 #
 # It needs root and micromamba, on Debian for x86-64. The first run installs Wine with apt, and puts that Python and its
 # packages into .venv-windows. Wine runs in namespaces of its own, so it reaches only loopback and leaves no process.
@@ -17,11 +17,8 @@
 # shellcheck source=scripts/internal/lib.sh
 . "$(dirname -- "${BASH_SOURCE[0]}")/internal/lib.sh"
 
-case "${1:-}" in
--h | --help) show_help && exit ;;
-3.[1-9][0-9]) version=$1 && shift ;;
-*) wrong_usage "the first argument must be a version of Python, such as 3.14" ;;
-esac
+case "${1:-}" in -h | --help) show_help && exit ;; esac
+version=3.14 # conda-forge has no later one for Windows
 wine=/usr/lib/wine/wine64
 wineserver=/usr/lib/wine/wineserver64
 place=$root/.venv-windows/$version
@@ -29,12 +26,6 @@ place=$root/.venv-windows/$version
 python=$place/venv/Scripts/python.exe
 test_packages=(google-crc32c hypothesis pytest pytest-timeout)
 stamp="$(environment_stamp) ${test_packages[*]}"
-
-# exclusively COMMAND...: another version may be installed at the same time.
-exclusively() {
-    flock 3
-    "$@" 3>&-
-} 3>"$root/.venv-windows/lock"
 
 is_installed() {
     [ "$(cat "$place/installed" 2>/dev/null)" = "$stamp" ]
@@ -66,8 +57,20 @@ download_packages() {
     # pip evaluates markers for Linux, so the packages that only Windows needs (colorama, tzdata) are named.
     with_pins constraints.txt .venv/bin/python -m pip install "${options[@]}" --no-compile \
         --target "$place/venv/Lib/site-packages" \
-        -r "$place/requirements.txt" "${test_packages[@]}" pip setuptools colorama tzdata
+        -r "$place/requirements.txt" "${test_packages[@]}" pip colorama tzdata
     with_pins constraints.txt .venv/bin/python -m pip download "${options[@]}" -d "$place/wheels" grpcio-tools
+    .venv/bin/python -m pip wheel -qq --no-deps -w "$place/package" . # the build refuses this version of Python
+}
+
+# The wheel provides raftkv.exe and the other commands. Its code is then replaced by the repository's, and its check of
+# Python's version by an empty module.
+install_package() {
+    local packages=$place/venv/Lib/site-packages
+    under_wine "$place/python/python.exe" -m venv --without-pip "Z:$place/venv"
+    under_wine "$python" -m pip install -q --no-deps --ignore-requires-python --no-compile "Z:$(echo "$place"/package/*.whl)"
+    rm -r -- "$packages/raftkv"
+    printf '%s\n' "Z:$root" \
+        'import sys; sys.modules["raftkv.python_check"] = type(sys)("raftkv.python_check")' >"$packages/raftkv.pth"
 }
 
 # A prefix is Wine's drive C: and its registry.
@@ -112,8 +115,7 @@ start_wine() {
 run_tests() {
     local status=0
     if ! is_installed; then
-        under_wine "$place/python/python.exe" -m venv --without-pip "Z:$place/venv"
-        exclusively under_wine "$python" -m pip install -q --no-build-isolation -e .
+        install_package
         echo "$stamp" >"$place/installed"
     fi
     if [ $# = 0 ]; then
@@ -138,13 +140,12 @@ if [ -n "${WINE_SCRATCH:-}" ]; then # the last line has started this script agai
 fi
 isolated=(unshare --net --pid --mount-proc --kill-child)
 "${isolated[@]}" true 2>/dev/null || die "cannot create namespaces: run this as root on Linux"
-mkdir -p .venv-windows
-exclusively install_wine
+install_wine
 ensure_environment run
 if ! is_installed; then
-    exclusively download_python
+    download_python
     download_packages
 fi
 scratch=$(mktemp -d "${TMPDIR:-/tmp}/raftkv-wine-XXXXXX")
 trap 'rm -rf -- "$scratch"' EXIT
-WINE_SCRATCH=$scratch TMPDIR=$scratch "${isolated[@]}" "$root/scripts/$program" "$version" "$@"
+WINE_SCRATCH=$scratch TMPDIR=$scratch "${isolated[@]}" "$root/scripts/$program" "$@"

@@ -20,7 +20,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - run: pipx run build
@@ -48,14 +48,14 @@ jobs:
       - uses: actions/download-artifact@v8
         with:
           name: source
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
           python-version: "3.15"
       - run: python -m pip install cibuildwheel==4.4.0
       # Building from the source package also shows that it is complete.
       - run: python -m cibuildwheel --output-dir wheels raftkv-*.tar.gz
         env:
-          CIBW_BUILD: cp31[0-5]-*
+          CIBW_BUILD: cp315-*
           CIBW_SKIP: "*-musllinux_*"
           CIBW_ENVIRONMENT: RAFTKV_COMPILE=yes
           CIBW_TEST_COMMAND: >-
@@ -83,7 +83,7 @@ jobs:
           - { architecture: amd64, os: ubuntu-24.04 }
           - { architecture: arm64, os: ubuntu-24.04-arm }
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - name: Build the image

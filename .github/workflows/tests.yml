@@ -32,56 +32,48 @@ jobs:
       image: buildpack-deps:bookworm
       options: --init --privileged --shm-size=2g # tests keep data directories in /dev/shm if it is large enough
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # with the tags; .ci/run fails without the released commits
           persist-credentials: false
       - run: git config --global --add safe.directory '*' # the checkout belongs to another user
-      - uses: actions/setup-node@v6
+      - uses: actions/setup-node@v7
         with:
           node-version: "26"
-      - uses: mamba-org/setup-micromamba@v3 # installs the Pythons, and what Debian does not package
+      - uses: mamba-org/setup-micromamba@v3 # installs Python, and what Debian does not package
       - run: .ci/run ${{ inputs.part }}
         env:
           UNPINNED: ${{ inputs.unpinned && '1' || '' }}
 
-  # The README's commands on the later Pythons. Without root rights, the tests of file permissions run too.
+  # The README's commands without root rights, so that the tests of file permissions run too.
   quick:
-    name: Python ${{ matrix.python }}
+    name: quick tests without root
     if: ${{ !inputs.part || inputs.part == 'basics' }}
     runs-on: ubuntu-24.04
     timeout-minutes: 20
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
-          python-version: ${{ matrix.python }}
+          python-version: "3.15"
       - run: scripts/start_cluster.sh && scripts/stop_cluster.sh
       - run: scripts/test.sh
 
   # The tests that `.ci/run windows` runs under Wine.
   windows:
-    name: Windows, Python ${{ matrix.python }}
+    name: Windows
     if: ${{ !inputs.part || inputs.part == 'basics' }}
     runs-on: windows-2025
     timeout-minutes: 30
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.12", "3.14"]
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
-          python-version: ${{ matrix.python }}
+          python-version: "3.15"
       - run: python -m venv .venv
       - run: .venv\Scripts\python -m pip install -c constraints.txt -e . google-crc32c hypothesis pytest pytest-timeout
       - run: .venv\Scripts\python -m pytest -rsfE tests/windows tests/modules/core/storage
@@ -92,10 +84,10 @@ jobs:
     runs-on: macos-15
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
           python-version: "3.15"
       - run: scripts/start_cluster.sh && scripts/stop_cluster.sh

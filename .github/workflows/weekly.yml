@@ -14,8 +14,8 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [basics, long-1, long-2, long-3, faults, hosts-1, hosts-2, hosts-3, hosts-4, vm, ageing,
-               oldest-1, oldest-2, packages, compiled, windows, simulator, liveness, random, mutants-1, mutants-2]
+        part: [compiled, basics, long-1, long-2, long-3, faults, hosts-1, hosts-2, hosts-3, hosts-4, vm, ageing,
+               windows, simulator, liveness, random, mutants-1, mutants-2]
     uses: ./.github/workflows/tests.yml
     with:
       part: ${{ matrix.part }}

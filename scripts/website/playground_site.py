@@ -1,4 +1,4 @@
-"""Makes the files of the playground's static page, for the manual's site (site_hooks.py). It needs Node and npm."""
+"""Makes the files of the playground's static page, for the manual's site (site_hooks.py). It needs Node.js 26."""
 
 import base64
 import hashlib
@@ -76,6 +76,6 @@ def _run(directory: str, *command: str) -> None:
     try:
         subprocess.run(command, cwd=directory, check=True, capture_output=True, text=True)
     except FileNotFoundError:
-        raise BuildError(f"the playground's page needs {command[0]}; install Node.js and npm") from None
+        raise BuildError(f"the playground's page needs {command[0]}; install Node.js 26 and npm") from None
     except subprocess.CalledProcessError as error:
         raise BuildError(f"`{' '.join(command[:2])}` has failed: {error.stderr.strip()[-2000:]}") from None

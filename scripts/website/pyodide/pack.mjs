@@ -2,6 +2,10 @@
 import { readFileSync, writeFileSync } from "node:fs";
 import { pathToFileURL } from "node:url";
 
+if (parseInt(process.versions.node) < 26) {
+  console.error(`the site needs Node.js 26 or newer, but ${process.execPath} is ${process.version}`);
+  process.exit(1);
+}
 const [pyodide, repository, archive] = process.argv.slice(2);
 const { loadPyodide } = await import(pathToFileURL(`${pyodide}/pyodide.mjs`));
 try {

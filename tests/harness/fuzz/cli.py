@@ -10,7 +10,6 @@ import importlib.util
 import multiprocessing
 import os
 import re
-import sys
 from pathlib import Path
 
 from tests.harness.fuzz import TARGETS
@@ -33,7 +32,7 @@ def main() -> int:
         print("the input passes")
         return 0
     if importlib.util.find_spec("atheris") is None:
-        parser.exit(2, f"fuzz.py: atheris is missing: {sys.executable} -m pip install -e '.[fuzz]'\n")
+        parser.exit(2, "fuzz.py: needs atheris, on Python 3.14: see Fuzzing in docs/maintaining/testing.md\n")
     try:
         passed = [_run(name, max(1, round(60 * options.minutes))) for name in options.targets or TARGETS]
     except KeyboardInterrupt:

@@ -1,4 +1,4 @@
-"""Which Pythons .ci/run takes, what it runs on them, and how it reports. Stand-ins record its commands."""
+"""Which Python .ci/run takes, what it runs, and how it reports. Stand-ins record its commands."""
 
 import os
 import re
@@ -6,7 +6,6 @@ import shlex
 import shutil
 import sys
 from collections import Counter
-from fnmatch import fnmatch
 from functools import cache
 from pathlib import Path
 
@@ -56,7 +55,7 @@ def python(path, version):
 
 
 class Machine:
-    """Has micromamba, no Python, and a project whose image has Python 3.13."""
+    """Has micromamba, no Python, and a project that asks for Python 3.15."""
 
     def __init__(self, home):
         self.home, self.clone, self.programs = home, home / "a clone", home / "bin"
@@ -66,10 +65,9 @@ class Machine:
         (self.clone / "scripts/internal").mkdir()
         for name in ("scripts/internal/lib.sh", "pyproject.toml", "constraints.txt", ".gitignore"):
             shutil.copy(ROOT / name, self.clone / name)
-        script(self.clone / "deploy/Dockerfile", "ARG PYTHON=3.13")
+        (self.clone / ".python-version").write_text("3.15\n")
         run(["git", "init"], self.clone)
-        for version in ("3.10", "3.13"):
-            python(home / "conda" / version, version)
+        python(home / "conda/3.15", "3.15")
         script(self.programs / "micromamba", MICROMAMBA)
         for name in STAND_INS.split():
             script(self.programs / name, "")
@@ -89,37 +87,51 @@ def machine(tmp_path):
     return Machine(tmp_path)
 
 
-def test_it_uses_the_python_of_the_image_and_runs_the_readme_on_the_oldest(machine):
+def test_it_replaces_an_environment_of_another_python(machine):
     python(machine.clone / ".venv/bin/python", "3.11")
     done = machine.run()
     assert (done.status, done.stdout.splitlines()[-1]) == (0, "== all is well"), done
-    assert run([str(machine.clone / ".venv/bin/python"), "-c", "print"], machine.home).stdout == "3.13\n"
-    assert [line for line in machine.commands() if not line.startswith("3.13 ")] == [
-        f"3.10 {name}.sh" for name in ("start_cluster", "stop_cluster", "test")
-    ]
+    assert run([str(machine.clone / ".venv/bin/python"), "-c", "print"], machine.home).stdout == "3.15\n"
+    assert [line for line in machine.commands() if not line.startswith("3.15 ")] == []
     listed = re.findall(r"tests/[\w/.]+", " ".join(machine.commands()))
     assert [path for path in listed if not (ROOT / path).exists()] == []
 
 
-def test_only_pythons_that_do_not_start_from_path_are_installed_and_only_once(machine):
-    python(machine.programs / "python3", "3.13")
-    script(machine.programs / "python3.10", "exit 127")
-    assert re.findall(r"installing Python (\S+)", machine.run().stderr) == ["3.10"]
+def test_readme_commands_run_in_a_fresh_clone_and_replay_the_quick_tests(machine):
+    (machine.clone / "uncommitted").touch()
+    for name in "start_cluster", "stop_cluster", "test":
+        record = f'[ $# != 0 ] || echo "{name} $REPLAY" uncommitted* .venv* >>"$HOME/readme"'
+        script(machine.clone / f"scripts/{name}.sh", record)
+    assert machine.run().status == 0
+    assert (machine.home / "readme").read_text().splitlines() == [
+        f"{command} uncommitted .venv*" for command in ("start_cluster ", "stop_cluster ", "test 1")
+    ]
+
+
+def test_python_on_path_is_used(machine):
+    python(machine.programs / "python3", "3.15")
+    (machine.programs / "micromamba").unlink()
+    assert machine.run().status == 0
+
+
+def test_python_is_installed_once_if_that_on_path_does_not_start(machine):
+    script(machine.programs / "python3.15", "exit 127")
+    assert re.findall(r"installing Python (\S+)", machine.run().stderr) == ["3.15"]
     (machine.programs / "micromamba").unlink()
     assert machine.run().status == 0
 
 
 def test_a_machine_that_cannot_get_a_python_is_told_what_is_missing(machine):
     (machine.programs / "micromamba").unlink()
-    assert_one_line(machine.run(), 1, "put python3.13 or micromamba on PATH")
+    assert_one_line(machine.run(), 1, "put python3.15 or micromamba on PATH")
 
 
 @pytest.mark.parametrize("command", ["start_cluster", "test"])
 def test_all_stages_run_and_the_last_line_names_those_that_failed(machine, command):
-    done = machine.run(failing=f"mypy|3.10 {command}")
+    done = machine.run(failing=f"mypy|{command}.sh$")
     assert (done.status, done.stdout.splitlines()[-1]) == (
         1,
-        "== FAILED: mypy and the manual; mypy for macOS; the README's commands on Python 3.10",
+        "== FAILED: mypy and the manual; mypy for macOS; the README's commands, with the quick tests",
     )
 
 
@@ -144,8 +156,7 @@ KINDS = {
 }
 FOLDERS = "modules/core/raft", "modules/core/storage", "modules/client", "new", "hosts", "vm"
 FILES = [f"tests/{folder}/test_{Path(folder).name}_{n}.py" for folder in FOLDERS for n in range(4)]
-FILES += ["tests/repository/test_packaging.py"]
-TESTS = [f"{file}::test_{kind}" for file in FILES for kind in KINDS if "packaging" not in file or "alone" not in kind]
+TESTS = [f"{file}::test_{kind}" for file in FILES for kind in KINDS]
 WITHOUT_HOSTS = [test for test in TESTS if not test.startswith(("tests/hosts/", "tests/vm/"))]
 
 
@@ -186,49 +197,23 @@ def weekly_parts():
 def test_every_test_that_is_neither_slow_nor_long_runs_once_before_a_merge(machine, selected):
     assert machine.run().status == 0
     expected = [test for test in WITHOUT_HOSTS if not re.search("::test_(slow|long)", test)]
-    assert selected(machine, "3.13( long)?") == Counter(expected)
+    assert selected(machine, "3.15( long)?") == Counter(expected)
 
 
 @merge_test
 def test_the_weekly_parts_together_run_the_long_form_of_every_test_once(machine, selected):
     assert {machine.run(part).status for part in weekly_parts()} == {0}
-    assert selected(machine, "3.13 long") == Counter(TESTS)
-    assert {*selected(machine, "3.13").values()} == {1}
+    assert selected(machine, "3.15 long") == Counter(TESTS)
+    repeated = {test for test, count in selected(machine, "3.15").items() if count > 1}
+    assert repeated == {test for test in TESTS if re.search("/core/.*::test_(quick|unmarked)$", test)}  # for coverage
     named = {*re.findall(r"tests/[\w/.]+", " ".join(machine.commands()))}
-    expected = "modules/core/raft", "modules/core/storage", "hosts", "vm", "repository/test_packaging.py"
+    expected = "modules/core/raft", "modules/core/storage", "hosts", "vm"
     assert named == {f"tests/{name}" for name in expected}, "use a marker"
 
 
-def test_all_parts_run_the_usual_tests_once_on_the_oldest_python(machine, selected):
+def test_all_parts_begin_with_the_compiled_form(machine):
     assert machine.run("--all").status == 0
-    usual, long = selected(machine, "3.10"), selected(machine, "3.10 long")
-    assert {*usual, *long} == {test for test in WITHOUT_HOSTS if "::test_long" not in test or "packaging" in test}
-    assert {*usual.values(), *long.values()} == {1}
-
-
-def test_a_release_runs_only_the_clients_slow_tests_on_the_oldest_python(machine, selected):
-    assert machine.run("--release").status == 0
-    usual, long = selected(machine, "3.10"), selected(machine, "3.10 long")
-    expected = "packaging|client.*::test_slow|::test_(unmarked|quick|merge)"
-    assert {*usual, *long} == {test for test in WITHOUT_HOSTS if re.search(expected, test)}
-    assert {*usual.values(), *long.values()} == {1}
-
-
-def test_a_release_begins_with_the_compiled_form_and_omits_nothing_on_the_python_of_the_image(machine):
-    def commands(option):
-        (machine.home / "commands").write_text("")
-        assert machine.run(option, RAFTKV_SEED="1").status == 0
-        return [line for line in machine.commands() if line.startswith("3.13 ")]
-
-    release = commands("--release")
-    assert next(line for line in release if re.search(r"test\w*\.sh", line)) == "3.13 test_compiled.sh"
-    assert sorted(release) == sorted(commands("--all"))
-
-
-@pytest.mark.parametrize("failing", ["-m not", "-m alone", "tests/modules/client"])
-def test_each_command_fails_the_short_part_of_the_oldest_python(machine, failing):
-    done = machine.run("oldest_short", failing=failing)
-    assert (done.status, done.stdout.splitlines()[-1]) == (1, "== FAILED: short tests on Python 3.10")
+    assert next(line for line in machine.commands() if re.search(r"test\w*\.sh", line)) == "3.15 test_compiled.sh"
 
 
 def test_a_merge_repeats_its_seeds_and_the_weekly_run_draws_new_ones_that_can_be_replayed(machine):
@@ -255,20 +240,7 @@ def test_the_weekly_workflow_and_the_help_have_all_parts(machine):
         f"{name}-{n + 1}" if last else name for name, last in listed for n in range(int(last or 1))
     ] == weekly_parts()
     defined = re.findall(r"^part_(\w+)", (ROOT / ".ci/run").read_text(), re.M)
-    assert sorted(defined) == sorted(["merge", *names, "oldest_short"])
-
-
-@pytest.mark.parametrize("failing", ["-m not", "-m alone"])
-def test_either_half_fails_the_part_of_the_oldest_python(machine, failing):
-    done = machine.run("oldest-1", failing=failing)
-    assert (done.status, done.stdout.splitlines()[-1]) == (1, "== FAILED: tests on Python 3.10, 1/2")
-
-
-def test_the_part_of_the_oldest_python_has_the_installed_programs(machine):
-    script(machine.clone / ".venv-clients/etcd", "")
-    script(machine.clone / "scripts/test.sh", ".venv-clients/etcd")
-    assert machine.run("oldest").status == 0
-    assert (machine.clone / ".venv-clients/etcd").exists()
+    assert sorted(defined) == sorted(["merge", *names])
 
 
 @pytest.mark.parametrize("word", ["mutant", "long faults", "long-4", "--all"])
@@ -276,12 +248,9 @@ def test_an_unknown_part_is_refused_before_any_runs(machine, word):
     assert_one_line(machine.run("long", word), 2, f"unknown argument: {word}")
 
 
-def test_wine_and_the_workflow_test_the_same_pythons_for_windows(machine):
-    job = yaml.safe_load((WORKFLOWS / "tests.yml").read_text())["jobs"]["windows"]
-    done = machine.run("windows", failing="test_windows.sh 3.12")
-    assert (done.status, done.stdout.splitlines()[-1]) == (1, "== FAILED: Python 3.12 for Windows, under Wine")
-    versions = [line.split()[-1] for line in machine.commands() if "test_windows" in line]
-    assert sorted(versions) == job["strategy"]["matrix"]["python"]
+def test_a_failure_under_wine_fails_its_part(machine):
+    done = machine.run("windows", failing="test_windows.sh")
+    assert (done.status, done.stdout.splitlines()[-1]) == (1, "== FAILED: Python for Windows, under Wine")
 
 
 def test_one_weekly_job_runs_the_checks_of_a_merge_with_the_newest_versions(machine):
@@ -290,10 +259,13 @@ def test_one_weekly_job_runs_the_checks_of_a_merge_with_the_newest_versions(mach
     assert "== tests of a merge: passed" in machine.run(inputs["part"], UNPINNED="1").stdout
 
 
-def test_wheels_are_built_up_to_the_newest_python():
-    [newest] = re.findall(r"ARG PYTHON=3\.(\d+)", (ROOT / "deploy/Dockerfile").read_text())
-    [built] = re.findall(r"CIBW_BUILD: (.*)", (WORKFLOWS / "release.yml").read_text())
-    assert [minor for minor in range(10, int(newest) + 1) if not fnmatch(f"cp3{minor}-macosx_arm64", built)] == []
+def test_package_image_and_workflows_have_the_python_of_the_project():
+    version = (ROOT / ".python-version").read_text().strip()
+    workflows = "".join(path.read_text() for path in WORKFLOWS.iterdir())
+    assert f'requires-python = ">={version}"' in (ROOT / "pyproject.toml").read_text()
+    assert f"ARG PYTHON={version}\n" in (ROOT / "deploy/Dockerfile").read_text()
+    assert {*re.findall(r'python-version: "(.*)"', workflows)} == {version}
+    assert f"CIBW_BUILD: cp{version.replace('.', '')}-*\n" in workflows
 
 
 def test_a_missing_program_fails_only_the_run_before_a_release(machine):
