@@ -32,7 +32,7 @@ def check_nodes(environment, host_names):
 
 def ports_of(config):
     """Audience -> its port's number."""
-    return {port.audience.value: int(place.address.rpartition(":")[2]) for place, port in plan_ports(config, "h:50051")}
+    return {port.audience: int(place.address.rpartition(":")[2]) for place, port in plan_ports(config, "h:50051")}
 
 
 @pytest.fixture(autouse=True)

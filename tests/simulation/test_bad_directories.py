@@ -37,7 +37,7 @@ def test_a_cluster_heals_by_itself() -> None:
 def test_each_fault_happens_and_violates_nothing(fault: Fault) -> None:
     summary = summarize(runs_with(fault, 3))
     assert summary.is_well, "\n".join(summary.lines())
-    assert summary.counts["faults", fault.value]
+    assert summary.counts["faults", fault]
 
 
 @long_test

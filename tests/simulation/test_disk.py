@@ -28,7 +28,7 @@ class Machine:
     def _cross(self, boundary: Boundary, path: str) -> None:
         self.crossed.append(boundary)
         if self.crash_at(boundary):
-            raise Crashed(boundary.value, power_lost=False, in_the_middle=self.in_the_middle)
+            raise Crashed(boundary, power_lost=False, in_the_middle=self.in_the_middle)
 
     def _spend(self, seconds: float) -> None:
         self.spent += seconds

@@ -22,7 +22,7 @@ def test_unreachable_leaders_hand_over_and_violate_nothing(kind, monkeypatch):
     for report in reports:
         command = replay_command(report.seed, is_liveness=kind is LivenessSimulation)
         assert not report.violation, f"{report.violation}\nreplay with: {command}"
-    assert any(report.counts["faults", Fault.FIREWALL.value] for report in reports)
+    assert any(report.counts["faults", Fault.FIREWALL] for report in reports)
     assert successors
 
 

@@ -48,7 +48,7 @@ def test_runs_with_confirmations_violate_nothing(kind):
     summary = summarize(simulate(seed, kind=kind) for seed in SEEDS)
     for report in summary.violations:
         pytest.fail(f"{report.violation}\nreplay with: {replay_command(report.seed, kind is LivenessSimulation)}")
-    assert summary.counts["faults", Fault.STOPPED_CLOCK.value]
+    assert summary.counts["faults", Fault.STOPPED_CLOCK]
     assert summary.counts["reads", CONFIRMED]
     assert summary.counts["reads", READ_INDEX]
 
@@ -59,7 +59,7 @@ def test_services_confirm_their_reads_while_clocks_stop(seed):
     """With clients of etcd's API, and with programs that use the client library."""
     report = simulate(seed)
     assert not report.violation, f"{report.violation}\nreplay with: {replay_command(seed)}"
-    assert report.counts["faults", Fault.STOPPED_CLOCK.value]
+    assert report.counts["faults", Fault.STOPPED_CLOCK]
     assert report.counts["etcd's API", "reads that a quorum confirms"]
 
 

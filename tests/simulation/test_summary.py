@@ -29,20 +29,20 @@ def test_a_thousand_runs_with_every_kind_of_fault_succeed() -> None:
 @slow_variants
 @pytest.mark.parametrize("boundary", Boundary)
 def test_a_thousand_runs_without_a_crash_at_some_boundary_fail(boundary: Boundary) -> None:
-    summary = summary_without("crashes at", boundary.value, runs=ENOUGH_SEEDS)
+    summary = summary_without("crashes at", boundary, runs=ENOUGH_SEEDS)
     assert not summary.is_well
-    assert f"NEVER HAPPENED: crashes at: {boundary.value}" in summary.lines()
+    assert f"NEVER HAPPENED: crashes at: {boundary}" in summary.lines()
 
 
 @pytest.mark.parametrize("fault", Fault)
 @slow_variants
 def test_a_thousand_runs_without_some_fault_fail(fault: Fault) -> None:
-    assert not summary_without("faults", fault.value, runs=ENOUGH_SEEDS).is_well
+    assert not summary_without("faults", fault, runs=ENOUGH_SEEDS).is_well
 
 
 def test_low_seeds_need_no_wrong_mtu() -> None:
-    assert summary_without("faults", Fault.WRONG_MTU.value, runs=ENOUGH_SEEDS, first=1).is_well
-    assert not summary_without("faults", Fault.DROP.value, runs=ENOUGH_SEEDS, first=1).is_well
+    assert summary_without("faults", Fault.WRONG_MTU, runs=ENOUGH_SEEDS, first=1).is_well
+    assert not summary_without("faults", Fault.DROP, runs=ENOUGH_SEEDS, first=1).is_well
 
 
 def test_fewer_runs_may_lack_some_faults() -> None:

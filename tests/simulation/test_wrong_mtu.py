@@ -20,7 +20,7 @@ def test_stalled_leaders_step_down_and_violate_nothing(kind):
     for report in reports:
         command = replay_command(report.seed, is_liveness=kind is LivenessSimulation)
         assert not report.violation, f"{report.violation}\nreplay with: {command}"
-    assert any(report.counts["faults", Fault.WRONG_MTU.value] for report in reports)
+    assert any(report.counts["faults", Fault.WRONG_MTU] for report in reports)
     assert any(report.counts["faults", "leaders that step down after a stall"] for report in reports)
 
 

@@ -27,7 +27,7 @@ def plan_ports(config: NodeConfig, address: str) -> list[tuple[Endpoint, Port]]:
         for earlier, other in plan[:position]:
             if _overlap(endpoint, earlier):
                 raise ConfigError(
-                    f"{earlier} (for {other.audience.value}) and {endpoint} (for {port.audience.value}) are the same "
+                    f"{earlier} (for {other.audience}) and {endpoint} (for {port.audience}) are the same "
                     "port: give each of LISTEN, CLIENT_LISTEN and MONITORING_LISTEN ports of its own"
                 )
     return plan

@@ -88,11 +88,11 @@ class Operation:
         if self.returned_at is None and self.outcome is not Outcome.UNKNOWN:
             raise ValueError("it has an outcome but did not return")
         if self.outcome is Outcome.OK and not isinstance(self.result, _RESULT_TYPES[self.kind]):
-            raise ValueError(f"{self.result!r} is no result of {self.kind.value}")
+            raise ValueError(f"{self.result!r} is no result of {self.kind}")
 
     def __str__(self) -> str:
         """One line: `c1 cas x "1" "2" -> done`."""
-        return f"{self.client} {self.kind.value} {shown(self.key)} {self.summary}".strip()
+        return f"{self.client} {self.kind} {shown(self.key)} {self.summary}".strip()
 
     @property
     def keys(self) -> tuple[bytes, ...]:
@@ -250,11 +250,11 @@ def load(path: Path) -> list[Operation]:
 def _to_json(operation: Operation) -> dict[str, Any]:
     return {
         "client": operation.client,
-        "kind": operation.kind.value,
+        "kind": operation.kind,
         "key": _text(operation.key),
         "invoked_at": operation.invoked_at,
         "returned_at": operation.returned_at,
-        "outcome": operation.outcome.value,
+        "outcome": operation.outcome,
         "value": _text(operation.value),
         "expected": _text(operation.expected),
         "result": _text(operation.result) if isinstance(operation.result, bytes) else operation.result,

@@ -200,7 +200,7 @@ class _Picture:
         y = _y(bar.row)
         if bar.dot is not None and bar.dot > end:
             parts.append(f'<line x1="{_x(end)}" y1="{y}" x2="{_x(bar.dot)}" y2="{y}"/>')
-        parts.append(_box(bar.start, end, bar.row, f"{op.kind.value} {op.summary}", _tooltip(op)))
+        parts.append(_box(bar.start, end, bar.row, f"{op.kind} {op.summary}", _tooltip(op)))
         if bar.dot is not None:
             x = _x(bar.dot)
             if bar.is_write:

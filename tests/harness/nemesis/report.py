@@ -75,7 +75,7 @@ def operations_in_text(history: Sequence[Operation]) -> list[str]:
     count = Counter((operation.kind, operation.outcome) for operation in history)
     lines = [f"{'':8}" + "".join(f"{outcome.value:>14}" for outcome in Outcome)]
     for kind in Kind:
-        lines.append(f"{kind.value:8}" + "".join(f"{count[kind, outcome]:14}" for outcome in Outcome))
+        lines.append(f"{kind:8}" + "".join(f"{count[kind, outcome]:14}" for outcome in Outcome))
     return lines
 
 

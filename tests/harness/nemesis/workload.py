@@ -232,7 +232,7 @@ class PlainWorker(Worker):
 
     def carry_out(self, wish: Wish, call: Call) -> bool:
         kind = wish.kind
-        words = [kind.value.upper().encode(), wish.key, wish.expected, wish.value]
+        words = [kind.upper().encode(), wish.key, wish.expected, wish.value]
         request = b" ".join(word for word in words if word).decode()
         try:
             reply = self._callers[self._current].ask(request, timeout=_TIMEOUT_S)

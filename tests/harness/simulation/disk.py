@@ -10,7 +10,7 @@ import os
 import random
 from collections.abc import Callable
 from contextlib import suppress
-from enum import Enum
+from enum import StrEnum
 
 from raftkv.core.storage.metadata import decode_metadata
 from raftkv.core.storage.quarantine import is_quarantine
@@ -20,7 +20,7 @@ from raftkv.core.storage.snapshot_file import snapshot_name
 from tests.support.memory_disk import SECTOR_BYTES, MemoryDisk, _Directory, _MemoryFile
 
 
-class Boundary(Enum):
+class Boundary(StrEnum):
     """Where a member can crash: just before each of these."""
 
     CREATE = "create"

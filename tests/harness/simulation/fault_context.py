@@ -36,7 +36,7 @@ class FaultContext:
 
     def say(self, fault: Fault, text: str) -> None:
         """Count a fault, and write it into the trace."""
-        self.world.count("faults", fault.value)
+        self.world.count("faults", fault)
         self.world.tell("faults", text)
 
     # ---- who ---------------------------------------------------------------------------------------------------------

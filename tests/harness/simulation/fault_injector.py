@@ -116,9 +116,7 @@ class FaultInjector:
         if trap.boundary in _AT_A_START or self._rng.random() < 0.2:
             member.crash(power_lost=self._rng.random() < 0.3)
         member.trap = trap
-        self._context.say(
-            Fault.CRASH_AT_BOUNDARY, f"will kill {member.name} at: {trap.boundary.value}, {trap.countdown} on"
-        )
+        self._context.say(Fault.CRASH_AT_BOUNDARY, f"will kill {member.name} at: {trap.boundary}, {trap.countdown} on")
 
     def _crash_in_save(self) -> None:
         """Crash while the file is written, while it is adopted, or while old files are removed."""
@@ -131,7 +129,7 @@ class FaultInjector:
             member.trap = Trap(boundary, rng.choice([0, 0, 1, 2]), power_lost, rng.random() < 0.5, "new-snapshot-")
         else:
             member.trap_in_adoption = Trap(boundary, rng.choice([0, 0, 1]), power_lost, rng.random() < 0.5)
-        self._context.say(Fault.CRASH_IN_SAVE, f"will kill {member.name} in a save, at: {boundary.value}")
+        self._context.say(Fault.CRASH_IN_SAVE, f"will kill {member.name} in a save, at: {boundary}")
 
     def _crash_twice(self) -> None:
         """Crash the process between a write to the log and its sync, let the next process acknowledge the entries that
@@ -192,7 +190,7 @@ class FaultInjector:
             + [(self._network.members, Firewall.STATEFUL)]
         )
         steps = self._rng.choice([5, 20, 20, 40])
-        context.say(Fault.FIREWALL, f"blocks {firewall.value} at {members}")
+        context.say(Fault.FIREWALL, f"blocks {firewall} at {members}")
         self._network.set_firewalls(members, firewall)
         context.keep_quiet(steps * self._rng.random())
         context.in_steps(steps, self._network.set_firewalls, members, None)

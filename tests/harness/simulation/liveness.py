@@ -12,7 +12,7 @@ runs the members have priorities (priorities.py), and odd seeds add a cluster in
 
 from collections.abc import Callable, Collection
 from dataclasses import replace
-from enum import Enum
+from enum import StrEnum
 
 from raftkv.core.raft.types import NO_INCARNATION
 from tests.harness.simulation.backlogs import BacklogSimulation
@@ -33,7 +33,7 @@ _STALL_STEPS = 600
 _MOST_EVENTS_WITH_FAULTS = 4_000
 
 
-class Excuse(Enum):
+class Excuse(StrEnum):
     """Where safety forbids progress. docs/operating/guarantees.md has the same list."""
 
     LATE_FOUNDER = "a founder that was silent before the first write has no vote yet"
@@ -87,7 +87,7 @@ class LivenessSimulation(Simulation):
             if any(config.priority for config in self.plan.configs.values()) and not self._excuse(core):
                 check_settling(self._context, set(filter(self._is_intact, core)))
         elif excuse := self._excuse(core):
-            self.world.count("liveness", f"excused: {excuse.value}")
+            self.world.count("liveness", f"excused: {excuse}")
         else:
             raise Violation(f"the intact majority {sorted(core)} does not serve: {self._describe()}")
         if self._aftermath is None:

@@ -18,7 +18,7 @@ import zlib
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
-from enum import Enum
+from enum import StrEnum
 from functools import partial
 from typing import Any
 
@@ -86,7 +86,7 @@ from tests.support.memory_disk import _Directory
 from tests.support.snapshots import NoSaver
 
 
-class State(Enum):
+class State(StrEnum):
     DOWN = "down"
     RUNNING = "running"
     PAUSED = "paused"
@@ -728,7 +728,7 @@ class Member:
         trap.countdown -= 1
         if trap.countdown < 0:
             self.trap = trap.then
-            self._crash = Crashed(boundary.value, trap.power_lost, trap.in_the_middle)
+            self._crash = Crashed(boundary, trap.power_lost, trap.in_the_middle)
             raise self._crash
 
     # ---- what arrives ------------------------------------------------------------------------------------------------
@@ -855,7 +855,7 @@ class Member:
         if not self._may_stop_reader or self._rng.random() > 0.15:
             return
         self._may_stop_reader = False
-        self._world.count("faults", Fault.STOP_READER.value)
+        self._world.count("faults", Fault.STOP_READER)
         self._note("a thread is stopped in a read")
         process = self._process
         if self._rng.random() < 0.8:

@@ -11,7 +11,7 @@ calls are lost or late, but never duplicated or replayed, since the transport pr
 import math
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
-from enum import Enum
+from enum import StrEnum
 from typing import Any
 
 from raftkv.core.raft.messages import AppendEntries, Request
@@ -28,7 +28,7 @@ _REPLAYED = 24
 """How many consecutive old packets are considered for a replay."""
 
 
-class Firewall(Enum):
+class Firewall(StrEnum):
     """What a member's firewall blocks. The replies to the member's own requests always pass."""
 
     STATEFUL = "clients and new connections"
@@ -117,12 +117,12 @@ class Network:
         elif link.is_clogged:
             link.held.append(packet)
         elif link.drop and rng.random() < link.drop:
-            self._world.count("faults", Fault.DROP.value)
+            self._world.count("faults", Fault.DROP)
             self._lose(link, packet, "dropped")
         else:
             self._deliver(link, packet, delay)
             if link.duplicate and rng.random() < link.duplicate:
-                self._world.count("faults", Fault.DUPLICATE.value)
+                self._world.count("faults", Fault.DUPLICATE)
                 self._deliver(link, packet, delay)
 
     def _is_blocked(self, link: Link, packet: Packet) -> bool:
@@ -138,12 +138,12 @@ class Network:
         if lasting:
             arrival += lasting.delay
         if link.slow and dice() < 0.3:
-            self._world.count("faults", Fault.SLOW.value)
+            self._world.count("faults", Fault.SLOW)
             arrival += link.slow * dice() * dice()
         if link.in_order:
             arrival = max(arrival, link.last_arrival)
         elif link.between_members and arrival < link.last_arrival:
-            self._world.count("faults", Fault.REORDER.value)
+            self._world.count("faults", Fault.REORDER)
         link.last_arrival = max(arrival, link.last_arrival)
         if lasting and isinstance(packet, AppendEntries) and (packet.entries or packet.is_notice):
             # As in a node, heartbeats have a connection of their own.

@@ -7,7 +7,7 @@ faults a run gets further into what these can cause than with all at once.
 
 import random
 from dataclasses import dataclass, field, replace
-from enum import Enum
+from enum import StrEnum
 from typing import Final
 
 from raftkv.core.raft.types import Config
@@ -15,7 +15,7 @@ from raftkv.core.replica.snapshots import SnapshotPolicy
 from raftkv.core.state.term_settings import TermSettings, encode_settings
 
 
-class Fault(Enum):
+class Fault(StrEnum):
     """What may go wrong. The value is its name in the summary."""
 
     # These can hit every message of a run that has them
@@ -237,7 +237,7 @@ class Plan:
             f"{config.heartbeat_interval:g} s, leases {leases} s, assumed drift {drift}, clocks {rates}, "
             f"segments of {self.segment_bytes} bytes filled by {self.fill_bytes}, {self._describe_snapshots()}, "
             f"{len(self.clients)} clients, {len(self.keys)} keys; "
-            f"faults: {', '.join(fault.value for fault in Fault if fault in self.faults) or 'none'}"
+            f"faults: {', '.join(fault for fault in Fault if fault in self.faults) or 'none'}"
             f"{f'; {self.lasting}' if self.lasting else ''}"
             f"{f'; members {sorted(self.apply_times)} apply slowly' if self.apply_times else ''}"
         )
@@ -393,9 +393,7 @@ def _with_readded_members(plan: Plan, rng: random.Random) -> Plan:
     steps. They get the log in small pieces."""
     if plan.founders < 3 or rng.random() > 0.1:
         return plan
-    few = frozenset(
-        rng.sample(sorted(plan.faults, key=lambda fault: fault.value), min(len(plan.faults), rng.choice([0, 1])))
-    )
+    few = frozenset(rng.sample(sorted(plan.faults), min(len(plan.faults), rng.choice([0, 1]))))
     return replace(
         plan,
         faults=(plan.faults if rng.random() < 0.2 else few) | {Fault.READDED_MEMBERS},

@@ -227,7 +227,7 @@ class Simulation:
         return [self.members[member] for member in sorted(self.checks.configuration.members)]
 
     def _describe(self) -> str:
-        members = [f"{m.name} {m.replica.status() if m.replica else m.state.value}" for m in self.members.values()]
+        members = [f"{m.name} {m.replica.status() if m.replica else m.state}" for m in self.members.values()]
         waiting = [client.plan.name for client in self.clients if not client.is_done]
         waiting += self.etcd.waiting if self.etcd else []
         waiting += self.machines.waiting if self.machines else []

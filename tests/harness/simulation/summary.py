@@ -17,10 +17,10 @@ from tests.harness.simulation.simulation import Report
 ENOUGH_SEEDS = 1_000
 """From so many runs on, every kind of fault must have happened."""
 _FIRST_SEEDS = {
-    ("faults", Fault.WRONG_MTU.value): WRONG_MTU_FROM,
-    ("faults", Fault.FIREWALL.value): FIREWALLS_FROM,
-    ("faults", Fault.DELETION.value): DELETIONS_FROM,
-    ("faults", Fault.STOPPED_CLOCK.value): CONFIRMATIONS_FROM,
+    ("faults", Fault.WRONG_MTU): WRONG_MTU_FROM,
+    ("faults", Fault.FIREWALL): FIREWALLS_FROM,
+    ("faults", Fault.DELETION): DELETIONS_FROM,
+    ("faults", Fault.STOPPED_CLOCK): CONFIRMATIONS_FROM,
     ("reads", CONFIRMED): CONFIRMATIONS_FROM,
 }
 
@@ -47,8 +47,8 @@ _TABLES = (
 )
 EXPECTED: dict[str, tuple[str, ...]] = {
     "small machines": ("changes of the limits", "rounds with delayed writes", "snapshots installed by a restart"),
-    "crashes at": tuple(boundary.value for boundary in Boundary),
-    "faults": tuple(fault.value for fault in Fault),
+    "crashes at": tuple(Boundary),
+    "faults": tuple(Fault),
     "crashes": (
         *("process", "power lost", "power lost after a process that left data unsynced"),
         "while a sync was deferred",

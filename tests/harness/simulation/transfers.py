@@ -59,7 +59,7 @@ def _somebody_crashes(context: FaultContext, leader: Member) -> None:
     victim.trap = Trap(boundary, context.rng.randrange(4), power_lost=context.rng.random() < 0.5)
     context.say(
         Fault.TRANSFER,
-        f"asks {leader.name} to hand over to {target.name}, and {victim.name} crashes at {boundary.value}",
+        f"asks {leader.name} to hand over to {target.name}, and {victim.name} crashes at {boundary}",
     )
     context.restart_soon = context.rng.random() < 0.5
     leader.hand_over(target.id)

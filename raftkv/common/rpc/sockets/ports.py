@@ -1,10 +1,10 @@
 """Says whom a server serves at one of its addresses."""
 
-from enum import Enum
+from enum import StrEnum
 from typing import Final, NamedTuple
 
 
-class Audience(Enum):
+class Audience(StrEnum):
     ALL = "clients and members"
     CLIENTS = "clients"
     MEMBERS = "members"

@@ -191,7 +191,7 @@ def _encode_schedules(pages: list[wire.SchedulesResponse]) -> bytes:
 def _encode_lock(lock: LockClients) -> bytes:
     # The page shows only the beginning of a value.
     clients = [{"lease": str(lease), "value": b64encode(value[:100]).decode()} for lease, value in lock.first]
-    return _as_json({"kind": lock.kind.value, "clients": clients, "count": lock.total})
+    return _as_json({"kind": lock.kind, "clients": clients, "count": lock.total})
 
 
 def _describe_schedule(schedule: wire.Schedule) -> dict[str, Any]:

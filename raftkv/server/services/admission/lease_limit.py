@@ -21,7 +21,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Container
 from contextlib import suppress
-from enum import Enum
+from enum import StrEnum
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -57,7 +57,7 @@ GRANT_NOTHING: Final = bytes(code for code in Code if code not in _OF_HOLDERS an
 _LEASE_GRANT: Final = bytes([RequestKind.LEASE_GRANT])
 
 
-class Reserve(Enum):
+class Reserve(StrEnum):
     """The kinds of leases that may exceed the limit. Each has a reserve of its own, so that a program that grants a
     short lease for each put blocks no lock or job."""
 
@@ -168,7 +168,7 @@ class LeaseLimit:
             if any(each and self._take_from(each, grant.id) for each in (reserve, user)):
                 return None
             self.refused += 1
-        rest = f"the reserve for {reserve.value} is used up" if reserve else f"the ttl is above {SHORT_TTL_S} s"
+        rest = f"the reserve for {reserve} is used up" if reserve else f"the ttl is above {SHORT_TTL_S} s"
         text = f"too many leases: the cluster has {leases}, MAX_STATE_BYTES allows {limit}, and {rest}"
         return RpcError(StatusCode.RESOURCE_EXHAUSTED, f"{text}: {self.fix}", had_no_effect=True)
 

@@ -1,7 +1,7 @@
 """Tells which process holds a lock, since when, and what the lock is for."""
 
 from collections.abc import Callable, Iterator
-from enum import Enum
+from enum import StrEnum
 from itertools import islice
 from typing import Final, NamedTuple
 
@@ -33,7 +33,7 @@ _PAGE: Final = 2000
 _TICKETS_SHOWN: Final = 20
 
 
-class LockKind(Enum):
+class LockKind(StrEnum):
     LOCK = "lock"
     SHARED = "shared lock"
     ELECTION = "election"

@@ -1,13 +1,13 @@
 """The steps that apply a change of the folder to the cluster."""
 
 from dataclasses import dataclass, field
-from enum import Enum
+from enum import StrEnum
 from typing import Final
 
 from raftkv.tools.deploy.folder import Machine
 
 
-class Action(Enum):
+class Action(StrEnum):
     """A kind of step. Its value is its text in the plan."""
 
     PREPARE = "install the wanted version, without starting it"
@@ -40,4 +40,4 @@ class Step:
     """Whether a member already runs the new version, so that this backup does not predate the upgrade."""
 
     def __str__(self) -> str:
-        return f"{self.machine.name}: {self.action.value.format(id=self.machine.id)}"
+        return f"{self.machine.name}: {self.action.format(id=self.machine.id)}"
