@@ -115,7 +115,7 @@ def adapt(program, *replacements):
 @slow_test
 def test_asynchronous_worker_limits_its_jobs_runs_its_schedule_and_stops_in_order(place, start, client):
     hang = "async def fetch(url):\n", "async def fetch(url):\n    await asyncio.sleep(600 * (url == 'slow'))\n"
-    adapt(place["cwd"] / "async_worker.py", hang, ("0 3 * * *", "* * * * * *"), (", 30)", ", 1)"), ("=5", "=1"))
+    adapt(place["cwd"] / "async_worker.py", hang, ("0 3 * * *", "* * * * * *"), ("(30)", "(1)"), ("=5", "=1"))
     pages = client.queue("pages")
     slow, _ = pages.put("slow"), pages.put("fast")
     worker, output = start("python async_worker.py", "worker")
