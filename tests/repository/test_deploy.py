@@ -4,6 +4,7 @@ import os
 import re
 import shlex
 import subprocess
+import tomllib
 
 import pytest
 import yaml
@@ -54,7 +55,7 @@ def test_image_gets_every_file_that_the_package_needs():
     needed = [
         "README.md",
         "deploy",
-        *re.findall(r'^license-files = \["(.*?)"', (ROOT / "pyproject.toml").read_text(), re.M),
+        *tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["license-files"],
     ]
     needed += re.findall(r"scripts/\S+", (ROOT / "MANIFEST.in").read_text())
     assert {*names} == {

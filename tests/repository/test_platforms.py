@@ -4,6 +4,7 @@ import json
 import os
 import random
 import sys
+import tomllib
 import urllib.request
 from pathlib import Path
 
@@ -99,8 +100,8 @@ with RaftNode(1, addresses, "1", settings) as node, RaftNode(2, addresses, "2", 
 
 @pytest.mark.parametrize(("machine", "has_wheels"), [("x86_64", False), ("arm64", True)])
 def test_intel_macs_get_versions_that_have_wheels(machine, has_wheels):
-    listed = (ROOT / "pyproject.toml").read_text().partition("dependencies = [")[2].partition("]")[0]
-    requirements = [Requirement(line.split('"')[1]) for line in listed.splitlines() if '"' in line]
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    requirements = [*map(Requirement, project["dependencies"])]
     mac = {"sys_platform": "darwin", "platform_machine": machine}
     for name, version in ("bcrypt", "5.1.0"), ("cryptography", "51.0.1"):
         applying = [

@@ -38,16 +38,16 @@ IMPURE_BUILTINS = {"open", "print", "input", "exec", "eval", "compile", "breakpo
 
 def project_files() -> Iterator[Path]:
     """Every text file of the project, without what tools and running nodes write."""
-    for directory, subdirectories, files in os.walk(ROOT):
+    for directory, subdirectories, files in ROOT.walk():
         subdirectories[:] = [
             name
             for name in subdirectories
             if (name == ".ci" or not name.startswith("."))
             and name != "__pycache__"
             and not name.endswith(".egg-info")
-            and not (Path(directory) == ROOT and name in NOT_OURS)
+            and not (directory == ROOT and name in NOT_OURS)
         ]
-        paths = [Path(directory, name) for name in files]
+        paths = [directory / name for name in files]
         yield from (path for path in paths if path.suffix in TEXT_SUFFIXES or path.name in TEXT_NAMES)
 
 

@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 from contextlib import ExitStack
+from itertools import pairwise
 
 import pytest
 
@@ -119,7 +120,7 @@ def test_no_job_begins_long_after_its_batch(work, queue, patient, monkeypatch):
     monkeypatch.setattr(batches, "_SLOW_S", -1.0)
     seen = work(Handler(12, lambda job: tokens.append(job.token)), prefetch=16)
     assert seen == [(number, 1) for number in range(12)]
-    assert all(later > earlier + 1 for earlier, later in zip(tokens, tokens[1:], strict=False))  # noqa: RUF007
+    assert all(later > earlier + 1 for earlier, later in pairwise(tokens))
 
 
 def test_later_jobs_do_not_overtake_those_that_a_slow_batch_returns(work, queue, patient, late_returns, monkeypatch):

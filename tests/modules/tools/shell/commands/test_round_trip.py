@@ -207,7 +207,7 @@ def test_deadline_is_in_utc_and_at_most_a_second_early(client, export):
     client.set("app/timed", "", ttl=5000)
     deadline = json.loads(export())["deadline"]
     assert deadline.endswith("Z")
-    assert began + 4998.9 <= datetime.fromisoformat(deadline[:-1] + "+00:00").timestamp() <= time.time() + 5000
+    assert began + 4998.9 <= datetime.fromisoformat(deadline).timestamp() <= time.time() + 5000
 
 
 def test_clock_that_is_behind_does_not_prolong_a_key(run, client, import_, monkeypatch):
