@@ -5,14 +5,15 @@ itself. So each node of a process gets the exceptions of all its threads, includ
 Without a handler, Python prints the exception as usual.
 """
 
+__lazy_modules__ = ["concurrent.futures"]
+
 import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Final
-
-if TYPE_CHECKING:
-    from concurrent.futures import ThreadPoolExecutor
+from contextvars import Context, ContextVar
+from functools import partial
+from typing import Any, Final
 
 type Fail = Callable[[BaseException], None]
 
@@ -31,14 +32,16 @@ def failures_to(fail: Fail) -> Iterator[None]:
 
 
 def new_thread(name: str, function: Callable[..., object], *arguments: Any) -> threading.Thread:
-    """Return a daemon thread that calls the function once it is started."""
-    return threading.Thread(name=name, target=run_with_handler, args=(HANDLER.get(), function, arguments), daemon=True)
+    """Return a daemon thread that calls the function once it is started.
+
+    Its context is empty, also where threads inherit their creator's, as on free-threaded Python. The variables there
+    describe the creator, such as whether its coroutines run in an event loop."""
+    run = partial(run_with_handler, HANDLER.get(), function, arguments)
+    return threading.Thread(name=name, target=run, daemon=True, context=Context())
 
 
 def new_pool(name: str, size: int) -> ThreadPoolExecutor:
     """Return a pool whose threads pass the handler on. The exception of a task still goes to the task's future."""
-    from concurrent.futures import ThreadPoolExecutor  # here, because a client does not need it
-
     return ThreadPoolExecutor(size, name, HANDLER.set, (HANDLER.get(),))
 
 

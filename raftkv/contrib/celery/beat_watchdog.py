@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import Final
 
 from raftkv import Error
-from raftkv.client.internal import timed_waits
+from raftkv.client.internal import new_thread, timed_waits
 
 _HUNG_SEND: Final = 5
 """How many further timeouts a send may take that is in progress. It may still succeed, and the next leader would then
@@ -30,7 +30,7 @@ class Watchdog:
         """Start the timeout, unless it is running."""
         if self._disarmed is None:
             self._disarmed = timed_waits.event()
-            threading.Thread(target=self._watch, args=[self._disarmed], name="raftkv-beat", daemon=True).start()
+            new_thread("raftkv-beat", self._watch, self._disarmed).start()
 
     def disarm(self) -> None:
         if self._disarmed is not None:

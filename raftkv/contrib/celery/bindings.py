@@ -19,7 +19,7 @@ from kombu.exceptions import OperationalError
 from kombu.utils import json
 
 from raftkv import Absent, Delete, Entry, Error, Put, Unchanged
-from raftkv.client.internal import end_lease, has_lease, run_on_store, timed_waits, touch_lease
+from raftkv.client.internal import end_lease, has_lease, new_thread, run_on_store, timed_waits, touch_lease
 from raftkv.contrib.celery.attempts import FAILED, JOBS
 from raftkv.contrib.celery.broker import Broker
 from raftkv.contrib.celery.calls import Purpose, StoreFull, call, unless_full, write
@@ -127,7 +127,7 @@ class Bindings:
 
         self._consumers[stop] = queue
         if interval:
-            threading.Thread(target=repeat, name="raftkv-celery-bindings", daemon=True).start()
+            new_thread("raftkv-celery-bindings", repeat).start()
         return end
 
     def _key(self, *names: str) -> bytes:

@@ -16,6 +16,7 @@ from celery.exceptions import SoftTimeLimitExceeded
 from kombu.exceptions import OperationalError
 
 from raftkv import Client, Error
+from raftkv.client.internal import new_thread
 from raftkv.contrib.common import (
     INCURABLE,
     LOG,
@@ -208,7 +209,7 @@ class _Unstored:
             self.task_ids[task_id] = self.task_ids.get(task_id, 0) + 1
             self._writes.append((task_id, attempt))
             if len(self._writes) == 1:
-                threading.Thread(target=self._store, name="raftkv-celery-states", daemon=True).start()
+                new_thread("raftkv-celery-states", self._store).start()
 
     def _store(self) -> None:
         while True:
