@@ -6,6 +6,7 @@ import logging
 import math
 import os
 import threading
+from annotationlib import Format
 from collections.abc import Callable, Iterable
 from datetime import timedelta
 from functools import cache, partial
@@ -24,6 +25,8 @@ DEFAULT_ADDRESS = "127.0.0.1:50051"
 """Where `raftkv serve` listens. Not Final: tests replace it."""
 _SCHEMES: Final = ("http", "https")
 _HINTS: Final = {"value": ": client.view(prefix) stores numbers, lists and dicts as JSON"}
+TTL_S: Final = 10
+"""The default time to live of a lease."""
 NO_TIMEOUT_S: Final = min(1e9, threading.TIMEOUT_MAX / 2)
 """The timeout of a client with `timeout=None`."""
 NO_END: Final = b"\0"
@@ -109,7 +112,7 @@ def check_signature(function: Callable[..., object], count: int, requirement: st
     if is_wrapper or hasattr(inner, "__signature__"):
         return
     try:
-        signature = inspect.signature(function, follow_wrapped=False)
+        signature = inspect.signature(function, follow_wrapped=False, annotation_format=Format.FORWARDREF)
     except TypeError, ValueError:  # many callables that are written in C have no signature
         return
     try:

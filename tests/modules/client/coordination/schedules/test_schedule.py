@@ -330,6 +330,20 @@ def test_generator_function_is_refused(client, name):
         client.every(name, 1, lambda: (yield))
 
 
+def test_annotations_of_a_function_are_not_evaluated(client, name):
+    def report(to: OnlyForTypeChecker = None) -> OnlyForTypeChecker: ...  # noqa: F821
+
+    def handle(job: OnlyForTypeChecker): ...  # noqa: F821
+
+    stop = threading.Event()
+    stop.set()
+    assert client.every(name, 1, report, stop=stop) is None
+    assert client.cron(name, "* * * * *", report, stop=stop) is None
+    assert client.queue(name).work(handle, stop=stop) is None
+    with pytest.raises(WrongType, match="without arguments"):
+        client.every(name, 1, handle)
+
+
 def test_function_whose_arguments_are_supplied_is_accepted(client, name):
     @wraps(Report.send)
     def decorated(): ...
