@@ -4,6 +4,8 @@ Unlike the program `raftkv-node` (daemon/main.py), it leaves the process's signa
 alone, and a failure stops only the node. The node's threads and parts are put together in node.py.
 """
 
+__lazy_modules__ = ["raftkv.client.administration", "raftkv.client.client"]
+
 import logging
 import os
 import threading
@@ -13,8 +15,10 @@ from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
 from pathlib import Path
 from queue import SimpleQueue
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import Any, Final, Self
 
+from raftkv.client.administration import NodeStatus
+from raftkv.client.client import Client
 from raftkv.client.errors import Error
 from raftkv.common.protocol.addresses import canonical, check_reachable, parse_members
 from raftkv.common.rpc.sockets.listening import CannotListen
@@ -35,10 +39,6 @@ from raftkv.server.peers.bootstrap.types import CannotJoin, Misplaced
 from raftkv.server.waiting import BlockingCaller
 from raftkv.tools.page_checks import page_checks
 from raftkv.version import __version__
-
-if TYPE_CHECKING:
-    from raftkv.client.administration import NodeStatus
-    from raftkv.client.client import Client  # raft_node.py imports this module, and needs no client
 
 log = logging.getLogger("raftkv")
 
@@ -123,8 +123,6 @@ class RaftNode:
         if join is None:
             self._start(start)
         else:
-            from raftkv.client.client import Client
-
             with ExitStack() as own:
                 if not isinstance(join, Client):
                     join = own.enter_context(Client(join, profile=False, transport=self._transport))
@@ -148,8 +146,6 @@ class RaftNode:
     def status(self) -> NodeStatus:
         """Return this node's own status, which is available even without a quorum. A stopped node has the role
         "unreachable"."""
-        from raftkv.client.administration import NodeStatus
-
         if not self._runs_here:
             return NodeStatus(self.id, self.address, "unreachable", error="stopped")
         runtime = self._node
@@ -180,8 +176,6 @@ class RaftNode:
     def client(self, timeout: float = 10.0, **options: Any) -> Client:
         """Create a client of the node's cluster. It is closed with the node at the latest. `options` are those of
         `Client`."""
-        from raftkv.client.client import Client
-
         addresses = [*self._node.server.profiles.client_addresses().values()]
         options = {"profile": False, "transport": self._transport, **options}
         self._clients.append(client := Client(addresses, timeout, **options))

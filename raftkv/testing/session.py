@@ -5,6 +5,8 @@ A helper process reserves a port at once, and starts a node on it when any proce
 stops the node and deletes the shared directory when its standard input ends, even if pytest is killed.
 """
 
+__lazy_modules__ = ["raftkv.testing.cluster", "raftkv.tools.local.launcher"]
+
 import json
 import os
 import shutil
@@ -19,6 +21,8 @@ from typing import Final
 
 from raftkv.client.access.isolation import POLL_S, START_REQUEST, START_RESULT, VARIABLE, Isolation
 from raftkv.common.system import timed_waits
+from raftkv.testing.cluster import RaftCluster
+from raftkv.tools.local.launcher import node_launcher
 from raftkv.tools.local.ports import ReservedPort
 
 _BOOT: Final = (
@@ -97,11 +101,7 @@ def serve() -> None:
 def _start_cluster(port: ReservedPort, cleanup: ExitStack) -> str:
     """Start a cluster of one node. Returns the reason of a failure, or an empty text."""
     try:
-        from raftkv.tools.local.launcher import node_launcher
-
         node_launcher()  # call this first: the launcher's process starts up during the next import
-        from raftkv.testing.cluster import RaftCluster
-
         cluster = RaftCluster(1)
         cluster._ports.append(port)
         cleanup.enter_context(cluster)

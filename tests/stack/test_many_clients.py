@@ -10,7 +10,7 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 
-from raftkv.client.coordination.holds.leases import TTL_S
+from raftkv.client.arguments import TTL_S
 from raftkv.server.config import NodeConfig
 from tests.stack.busy_clients import WRITE_INTERVAL_S, await_writes, busy_clients, etcdctl_watch
 from tests.stack.proxies import (

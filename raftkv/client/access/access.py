@@ -1,28 +1,34 @@
 """Checks a client's arguments for TLS and users, and opens its streams accordingly."""
 
+__lazy_modules__ = [
+    "raftkv.client.access.login",
+    "raftkv.client.access.renewal",
+    "raftkv.common.rpc.tls.client",
+    "raftkv.common.rpc.tls.files",
+]
+
 import _thread
 import os
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
+from raftkv.client.access.login import Login
 from raftkv.client.access.relay import open_route
+from raftkv.client.access.renewal import Renewal
 from raftkv.client.arguments import check_type
 from raftkv.client.errors import NotApplied, WrongType, WrongValue
 from raftkv.client.failures import NO_COMMON_NAME, is_token_refused
 from raftkv.common.protocol.member_call import MemberCall, OpenedStream, OpenStream
 from raftkv.common.rpc.errors import RpcError
 from raftkv.common.rpc.stream import Ended, Stream
+from raftkv.common.rpc.tls.client import ClientTls, Connector
+from raftkv.common.rpc.tls.files import HalfCopied
 from raftkv.common.rpc.transports import BUILTIN, TRANSPORTS, stream_type
 from raftkv.common.system.portable import has_green_threads
 from raftkv.common.system.text_file import NotText, first_line
-
-if TYPE_CHECKING:
-    from raftkv.client.access.login import Login
-    from raftkv.client.access.renewal import Renewal
-    from raftkv.common.rpc.tls.client import ClientTls, Connector
 
 type FilePath = "str | os.PathLike[str]"
 
@@ -53,8 +59,6 @@ class Access:
         stream = Stream if transport == BUILTIN else stream_type(transport)  # the simulator replaces `Stream` here
         self.open: OpenStream = partial(open_route, stream, tls=tls, metadata=metadata)
         if user is not None and password is not None:
-            from raftkv.client.access.login import Login  # here, because most programs do not need it
-
             self.login = Login(user, password, self.open)
             self.open = self.login.open
         elif lacks_common_name:
@@ -162,8 +166,6 @@ def make_access(
     lacks_common_name = connector is not None and connector.lacks_common_name
     access = Access(connector, *login, transport=chosen, arguments=arguments, lacks_common_name=lacks_common_name)
     if connector is not None and any(files):
-        from raftkv.client.access.renewal import Renewal  # here, because most programs do not need it
-
         access.renewal = Renewal(connector, access.call, profile)
     return access
 
@@ -179,9 +181,6 @@ def _checked_path(name: str, path: FilePath | None) -> Path | None:
 
 
 def _make_tls(inherited: ClientTls | None, ca: Path | None, cert: Path | None, key: Path | None) -> ClientTls:
-    from raftkv.common.rpc.tls.client import ClientTls  # here, because most programs do not need it
-    from raftkv.common.rpc.tls.files import HalfCopied
-
     waited_s = 0.0
     while True:
         try:

@@ -4,18 +4,17 @@ They are for keys that expire when nothing has happened for a while. Unlike a ti
 outage, in which nothing can happen.
 """
 
+__lazy_modules__ = ["raftkv.client.store"]
+
 import hashlib
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 from raftkv.client.arguments import checked_ttl
 from raftkv.client.errors import NotApplied
+from raftkv.client.store import RemoteStore
 from raftkv.common.protocol.errors import LEASE_EXISTS
 from raftkv.common.protocol.requests import SIGN_OF_LIFE
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
-
-if TYPE_CHECKING:
-    from raftkv.client.store import RemoteStore
 
 
 async def touch_lease(store: RemoteStore, name: str, ttl: float) -> int:

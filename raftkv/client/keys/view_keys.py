@@ -4,9 +4,11 @@ The lock `orders` has keys such as `orders/694d7f01c2a3b5e8`. A program may stor
 ticket only if it also has the lease that its name ends with (protocol/lock_keys.py).
 """
 
+__lazy_modules__ = ["raftkv.client.store"]
+
 import re
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from raftkv.client.arguments import prefix_to_delete, warn_if_pattern
 from raftkv.client.discovery.search import gave_up
@@ -14,14 +16,12 @@ from raftkv.client.errors import NOT_DONE, NotApplied, WrongValue
 from raftkv.client.failures import FailureKind
 from raftkv.client.keys.entries import Entry, range_request
 from raftkv.client.keys.scan import exceeds_memory, read_in_pages
+from raftkv.client.store import RemoteStore
 from raftkv.common.protocol.key_ranges import prefix_range, quoted
 from raftkv.common.system.unpatched_clock import monotonic
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.etcd.kv_pb2 import KeyValue
 from raftkv.wire.raft_pb2 import LocksRequest
-
-if TYPE_CHECKING:
-    from raftkv.client.store import RemoteStore
 
 _FEW_KEYS: Final = 16
 _TICKET_FORM: Final = re.compile(rb"/(-?(?:[1-9a-f][0-9a-f]{0,14}|[1-7][0-9a-f]{15}))\Z")

@@ -6,6 +6,8 @@ one at a time (background.py). A `Client` has no event loop of asyncio: under ge
 share one thread of the system with the program's loop, which asyncio does not allow.
 """
 
+__lazy_modules__ = ["asyncio"]
+
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine
@@ -127,9 +129,12 @@ def spawn(coroutine: Coroutine[Any, Any, Any]) -> Task:
     return task
 
 
+type _Loop = asyncio.AbstractEventLoop  # an alias, since `dataclass` would import asyncio to evaluate the annotation
+
+
 @dataclass(frozen=True)
 class _LoopScheduler:
-    _loop: asyncio.AbstractEventLoop
+    _loop: _Loop
 
     def spawn(self, coroutine: Coroutine[Any, Any, Any], task: Task) -> None:
         def end(done: asyncio.Task[Any]) -> None:

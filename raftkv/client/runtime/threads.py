@@ -1,11 +1,14 @@
 """Runs blocking functions in new threads."""
 
+__lazy_modules__ = ["raftkv.client.runtime.tasks"]
+
 import traceback
 from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any
 
 from raftkv.client.errors import NOT_DONE, NotApplied
+from raftkv.client.runtime.tasks import EVENT_LOOP, RUNNER, Signal, asyncio_loop
 from raftkv.common.system.portable import start_thread
 
 
@@ -43,13 +46,6 @@ async def in_thread[T](function: Callable[..., T], /, *arguments: Any, **options
     """Like `asyncio.to_thread`, but always in a new thread. If the caller is cancelled, the function still runs to its
     end. With `to_thread`, it would occupy a thread of the event loop's pool until then. Raises NotApplied if the system
     cannot start a thread. `to_thread` would fail too, but only after queueing the function, which might run later."""
-    from raftkv.client.runtime.tasks import (
-        EVENT_LOOP,
-        RUNNER,
-        Signal,
-        asyncio_loop,
-    )  # here, because a node does not need asyncio
-
     if RUNNER.get() is EVENT_LOOP:
         asyncio_loop()  # raises before the function has any effect
     outcome = start(lambda: function(*arguments, **options))

@@ -4,6 +4,9 @@ Nothing here guards state with a lock (interrupts.py), and only the waiter ever 
 wait lets the other greenlets run.
 """
 
+__lazy_modules__ = ["asyncio"]
+
+import asyncio
 import sys
 from collections import deque
 from collections.abc import Callable
@@ -11,15 +14,11 @@ from contextlib import suppress
 from contextvars import Context
 from functools import partial
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from raftkv.common.system.portable import green_library, thread_has_hub
 from raftkv.common.system.timed_waits import LockWakeup, Wakeup, wakeup
 from raftkv.common.system.unpatched_clock import monotonic
-
-if TYPE_CHECKING:
-    import asyncio  # only for types: a node that only looks for its cluster does not need asyncio
-
 
 NEVER: Final = float("inf")
 _SIGNALS_S: Final = 1.0

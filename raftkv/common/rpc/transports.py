@@ -1,8 +1,11 @@
 """Chooses the transport of outgoing calls: the built-in one (stream.py), or grpcio (grpcio/stream.py)."""
 
+__lazy_modules__ = ["raftkv.common.rpc.grpcio.stream"]
+
 from collections.abc import Callable
 from typing import Final, Protocol
 
+from raftkv.common.rpc.grpcio.stream import GrpcioStream
 from raftkv.common.rpc.stream import Stream
 
 BUILTIN: Final = "builtin"
@@ -33,8 +36,6 @@ def stream_type(transport: str) -> Callable[..., TimedStream]:
     """Return the class of a transport's streams. Both take the arguments of `Stream`."""
     if transport == BUILTIN:
         return Stream
-    from raftkv.common.rpc.grpcio.stream import GrpcioStream  # here, because importing grpcio takes 0.1 s
-
     return GrpcioStream
 
 

@@ -5,9 +5,13 @@ browser. All other programs refuse to start: a node in production must not be sl
 Programs import this module first, so it imports little.
 """
 
+__lazy_modules__ = ["raftkv.common.system.shell"]
+
 import os
 import sys
 from importlib.util import find_spec
+
+from raftkv.common.system.shell import command
 
 ROOT = os.path.realpath(f"{__file__}/../../../..")
 OF_NODE = ("fastcrc", "h11", "bcrypt")
@@ -47,8 +51,6 @@ def describe_fallbacks(*packages: str) -> str:
 
 def install_command(*requirements: str) -> str:
     """The shell command that installs packages for this interpreter. The environments of pipx and uv have no pip."""
-    from raftkv.common.system.shell import command
-
     if os.path.exists(f"{sys.prefix}/pipx_metadata.json"):
         return command("pipx", "runpip", os.path.basename(sys.prefix), "install", *requirements)
     try:

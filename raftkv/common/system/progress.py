@@ -1,5 +1,7 @@
 """Shows the progress of a long command on a terminal."""
 
+__lazy_modules__ = ["shutil"]
+
 import shutil
 import sys
 from collections.abc import Callable, Iterator

@@ -4,11 +4,14 @@ A program on Windows cannot tell whether its user has PowerShell or cmd.exe. So 
 PowerShell's syntax where there is no common one. Commands for other machines use `shlex`.
 """
 
+__lazy_modules__ = ["shutil"]
+
 import ntpath
 import os
 import re
 import shlex
 from collections.abc import Iterable, Sequence
+from shutil import which
 from typing import Final
 
 from raftkv.common.system.platforms import IS_WINDOWS
@@ -65,8 +68,6 @@ def command(program: str, *arguments: str) -> str:
     used."""
     if not IS_WINDOWS or quote(program) == program:
         return join([program, *arguments])
-    from shutil import which
-
     name = os.path.basename(program)
     is_on_path = os.path.normcase(which(name) or "") == os.path.normcase(program)
     return join([name, *arguments]) if is_on_path else f"& {join([program, *arguments])}"

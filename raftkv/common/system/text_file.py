@@ -5,6 +5,8 @@ A byte that is not UTF-8 becomes a surrogate (PEP 383). The caller decides wheth
 Files and lines have limits far above real use, since a user may name the wrong file, such as a disk image.
 """
 
+__lazy_modules__ = ["json"]
+
 import errno
 import json
 import re

@@ -4,6 +4,13 @@ Celery also imports it by itself: for the setting `broker_transport` before the 
 backend's entry point only when it first needs a result. So a worker is also prepared if that signal has passed.
 """
 
+__lazy_modules__ = [
+    "celery.worker",
+    "celery.worker.consumer",
+    "raftkv.contrib.celery.guard",
+    "raftkv.contrib.celery.unusable",
+]
+
 import os
 import signal
 import sys
@@ -14,12 +21,16 @@ from typing import Any
 from celery import signals
 from celery.app.backends import BACKEND_ALIASES
 from celery.utils.log import current_process, current_process_index
+from celery.worker import state
+from celery.worker.consumer import Mingle
 from kombu.transport import TRANSPORT_ALIASES
 
 from raftkv.contrib.celery import transport  # noqa: F401 - now, or each fork would import it before its first send
 from raftkv.contrib.celery.beat import Scheduler as Scheduler
 from raftkv.contrib.celery.broker import note_next_task
 from raftkv.contrib.celery.calls import unless_full
+from raftkv.contrib.celery.guard import guard
+from raftkv.contrib.celery.unusable import keep_unusable_tasks
 from raftkv.contrib.common import become_worker, is_worker
 from raftkv.contrib.error_reports import hide_passwords_from_django
 
@@ -29,8 +40,6 @@ hide_passwords_from_django()
 
 
 def _stop_worker(main_process: int) -> None:
-    from celery.worker import state
-
     if os.getpid() == main_process:
         state.should_stop = 1  # the exit status
     elif os.getppid() == main_process:
@@ -43,11 +52,6 @@ def _main_process() -> int:
 
 
 def _prepare_worker() -> None:
-    from celery.worker.consumer import Mingle  # imported here, because only workers need it
-
-    from raftkv.contrib.celery.guard import guard
-    from raftkv.contrib.celery.unusable import keep_unusable_tasks
-
     become_worker(partial(_stop_worker, _main_process()))
     signals.task_received.connect(guard)
     keep_unusable_tasks()

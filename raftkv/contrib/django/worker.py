@@ -7,6 +7,9 @@ Python lets only the main thread handle signals. So that tasks can, each queue g
 thread. The processes act as one: all stop when one of them does, and none outlives the first.
 """
 
+__lazy_modules__ = ["ctypes"]
+
+import ctypes
 import json
 import mmap
 import multiprocessing
@@ -248,6 +251,4 @@ def _ask_for_kill_with_parent() -> None:
     task that keeps the GIL."""
     if sys.platform == "linux":
         with suppress(ImportError, OSError):  # Python can be built without ctypes
-            import ctypes
-
             ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))

@@ -13,6 +13,8 @@ Watches and waits for a lock stay open indefinitely. When they take half of that
 connection's limit, for up to 10,000 such calls (`keep_open` in rpc/http2.py).
 """
 
+__lazy_modules__ = ["raftkv.common.rpc.grpcio.server"]
+
 import math
 import time
 from collections.abc import Callable
@@ -28,6 +30,7 @@ from raftkv.common.rpc.connection import ServerConnection
 from raftkv.common.rpc.counting.address_limit import AddressLimit
 from raftkv.common.rpc.counting.calls import Calls
 from raftkv.common.rpc.counting.limits import LargeRequestLimiter
+from raftkv.common.rpc.grpcio.server import GrpcioServer, GrpcioSockets
 from raftkv.common.rpc.methods import Methods
 from raftkv.common.rpc.sockets.listening import ServerSockets
 from raftkv.common.rpc.sockets.ports import Audience
@@ -307,8 +310,6 @@ def _queue_limit(limits: SmallNodeLimits, spare_memory: Callable[[], float]) -> 
 def _server_type(limits: ListenerLimits) -> Callable[..., rpc.RpcServer]:
     if limits.transport == BUILTIN:
         return rpc.RpcServer
-    from raftkv.common.rpc.grpcio.server import GrpcioServer  # here, because importing grpcio takes 0.1 s
-
     return GrpcioServer
 
 
@@ -316,7 +317,5 @@ def new_sockets(limits: ListenerLimits, tls: ServerTls | None) -> ServerSockets:
     """Return the sockets for a listener with these limits. They have no address yet."""
     if limits.transport == BUILTIN:
         return ServerSockets()
-    from raftkv.common.rpc.grpcio.server import GrpcioSockets
-
     window = limits.of_small_node.window if limits.of_small_node else 0
     return GrpcioSockets(limits.max_message_bytes, tls.clients if tls else None, limits.http_address, window)

@@ -6,7 +6,10 @@ use the prefix too, and Kubernetes sets variables such as RAFTKV_PORT=tcp://10.0
 service named raftkv: these are ignored.
 """
 
+__lazy_modules__ = ["difflib"]
+
 import configparser
+import difflib
 import re
 import string
 from collections.abc import Collection, Mapping
@@ -186,7 +189,5 @@ def _parse(key: str, written: str) -> Any:
 
 def _suggestion(key: str, names: Collection[str], prefix: str = "") -> str:
     """The end of a message, with the known key that is most likely meant; empty if there is none like it."""
-    import difflib  # here, because only a mistake needs it
-
     near = difflib.get_close_matches(key.upper(), [name.upper() for name in names], n=1, cutoff=0.65)
     return f": do you mean {prefix}{near[0]}?" if near else ""

@@ -1,5 +1,7 @@
 """Puts all APIs of a node on its server and its listener."""
 
+__lazy_modules__ = ["raftkv.server.api.http.observation", "raftkv.server.api.http.service"]
+
 import logging
 import threading
 from collections.abc import Callable
@@ -7,7 +9,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from functools import cached_property
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from raftkv.common.protocol.endpoints import split_list
 from raftkv.common.rpc.connection import Http1Refusal, ServerConnection
@@ -16,6 +18,8 @@ from raftkv.server.api.authenticator import Authenticator
 from raftkv.server.api.etcd.service import EtcdApi
 from raftkv.server.api.http.exposition import Metric
 from raftkv.server.api.http.metrics import Metrics
+from raftkv.server.api.http.observation import Observation
+from raftkv.server.api.http.service import HttpApi
 from raftkv.server.api.listener import Listener
 from raftkv.server.api.native.founding import FoundingCalls
 from raftkv.server.api.native.service import NativeApi
@@ -30,9 +34,6 @@ from raftkv.server.services.admission.states import State
 from raftkv.server.services.parts import Part
 from raftkv.server.services.server import Server
 from raftkv.wire import raft_pb2 as wire
-
-if TYPE_CHECKING:
-    from raftkv.server.api.http.service import HttpApi
 
 log = logging.getLogger("raftkv")
 
@@ -108,9 +109,6 @@ class Apis:
             return self._http
 
     def _build_http(self) -> HttpApi:
-        from raftkv.server.api.http.observation import Observation
-        from raftkv.server.api.http.service import HttpApi
-
         config = self._config
         server = self._server
         methods = self._listener.methods

@@ -4,12 +4,14 @@ An `Observer` sends each member a few requests per second, regardless of the num
 some seconds after the last call. A member that is slow, paused or dead does not delay the view of the others.
 """
 
+__lazy_modules__ = ["raftkv.server.web.member_view"]
+
 import json
 import os
 from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final, Protocol, cast
+from typing import Any, Final, Protocol, cast
 from urllib.parse import parse_qsl
 
 from raftkv.common.protocol.member_call import Done
@@ -19,11 +21,9 @@ from raftkv.common.rpc.errors import RpcError
 from raftkv.common.system import timed_waits
 from raftkv.common.system.clock import now as read_clock
 from raftkv.common.system.threads import new_thread
+from raftkv.server.web.member_view import MemberView
 from raftkv.server.web.moment import ATTENTION_S, Moment, ObservedEvent, ObservedLog, ObservedMember, Traffic
 from raftkv.wire.raft_pb2 import StatusReply, StatusRequest, ViewRequest
-
-if TYPE_CHECKING:
-    from raftkv.server.web.member_view import MemberView  # that module imports the whole algorithm
 
 INTERVAL_S: Final = 0.25
 """The time between two requests to a member."""

@@ -1,10 +1,13 @@
 """Turns the errors of a program into one line on standard error and an exit status."""
 
+__lazy_modules__ = ["raftkv.server.config"]
+
 import os
 import sys
 from collections.abc import Callable
 
 from raftkv.common.protocol.addresses import AddressError
+from raftkv.server.config import ConfigError
 from raftkv.tools.console.arguments import WrongUsage
 from raftkv.tools.console.startup import INTERRUPTED, give_up_output, leave_ctrl_c
 
@@ -15,8 +18,6 @@ class Failed(Exception):
 
 def exit_status(program: str, work: Callable[[], int]) -> int:
     """Return the result of `work`; or 1 if it has failed, 2 for wrong arguments or settings, 130 after Ctrl-C."""
-    from raftkv.server.config import ConfigError  # here, because the client needs only `Failed`
-
     try:
         leave_ctrl_c()
         return work()

@@ -8,6 +8,8 @@ Each tool's package imports this module before all others. It does nothing unles
 Other programs that import a tool handle Ctrl-C themselves, and get a ModuleNotFoundError if a package is missing.
 """
 
+__lazy_modules__ = ["collections.abc", "raftkv.common.system.shell", "types", "typing"]
+
 # Import only what is fast to import (not pathlib or typing): until this module has run, Ctrl-C still prints a
 # traceback.
 import gc
@@ -15,16 +17,15 @@ import io
 import os
 import signal
 import sys
+from collections.abc import Callable
+from importlib.util import find_spec
+from types import TracebackType
+from typing import Any, Final
 
 from raftkv.common.system.packages import OF_NODE, ROOT, falls_back, install_command
 from raftkv.common.system.platforms import Unsupported, require_posix
+from raftkv.common.system.shell import command, python_of
 from raftkv.tools.console.streams import is_broken_pipe
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from types import TracebackType
-    from typing import Any, Final
 
 PACKAGES: Final = {
     **{name: name for name in ("bcrypt", "cronsim", "cryptography", "fastcrc", "h11", "prompt_toolkit", "rich")},
@@ -69,8 +70,6 @@ def missing_package(error: BaseException) -> str:
     package = PACKAGES.get(missing.partition(".")[0])
     if package is None:
         return ""
-    from raftkv.common.system.shell import command, python_of
-
     is_clone = os.path.exists(SCRIPTS[1])
     advice = "to install all that it needs, run " + install_command(*["-e", ROOT] if is_clone else PACKAGES.values())
     environment = os.path.join(ROOT, ".venv")
@@ -84,8 +83,6 @@ def require_packages_of_node(has_tls: bool = False) -> None:
 
     Otherwise the error would come from each process that is about to be started, or from a node that already serves.
     """
-    from importlib.util import find_spec
-
     for name in ("google.protobuf", *OF_NODE, *["cryptography"] * has_tls):
         if not falls_back(name) and find_spec(name) is None:
             raise ModuleNotFoundError(f"No module named {name!r}", name=name)
@@ -199,6 +196,8 @@ def prepare(program: str) -> None:
     is_node = name in ("raft_node.py", "raftkv-node", "raftkv-etcd")
     if name == "raftkv-etcd":
         require_posix()
+    if is_node and hasattr(sys, "set_lazy_imports"):
+        sys.set_lazy_imports("normal")  # its libraries too must finish their imports before an upgrade replaces them
     if is_node or name in ("raftkv", "client.py", "__main__.py"):
         gc.set_threshold(_WHILE_IMPORTING)  # until `end_imports`; a node that has started sets its own threshold
     for number in STOP_SIGNALS if is_node else signals("SIGINT"):

@@ -1,19 +1,19 @@
 """How consoles and pipes differ on Windows. Programs import this module first, so it imports little."""
 
+__lazy_modules__ = ["collections.abc", "contextlib", "select", "typing"]
+
 import errno
 import io
 import os
+import select
 import stat
 import sys
 import time
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from typing import TextIO
 
 from raftkv.common.system.platforms import IS_WINDOWS
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from contextlib import ExitStack
-    from typing import TextIO
 
 
 def is_broken_pipe(error: OSError) -> bool:
@@ -35,8 +35,6 @@ def is_terminal(stream: TextIO) -> bool:
 
 def has_all_arrived(source: TextIO) -> bool:
     """Whether the input can be read to its end without waiting: it is a file, or a pipe whose writer has closed it."""
-    import select
-
     try:
         if stat.S_ISREG(os.fstat(source.fileno()).st_mode):
             return True
@@ -53,8 +51,6 @@ def has_all_arrived(source: TextIO) -> bool:
 def enable_escape_sequences(terminal: TextIO) -> None:
     """Make the terminal obey the sequences for colours and the cursor. Windows' classic console would print them."""
     if sys.platform == "win32":
-        from contextlib import suppress
-
         from raftkv.tools.console import windows_console
 
         with suppress(OSError):
@@ -63,8 +59,6 @@ def enable_escape_sequences(terminal: TextIO) -> None:
 
 def read_typed_line() -> bytes:
     """Read a line from the terminal. Raises KeyboardInterrupt."""
-    import select
-
     # Poll before reading: if Ctrl-C arrives just before a blocking read, Python handles it only after the read returns.
     # On Windows, `select` works only for sockets.
     while not IS_WINDOWS and not select.select([sys.stdin], [], [], 0.1)[0]:
@@ -82,7 +76,6 @@ def open_keyboard(at_end: ExitStack) -> Callable[[float], bytes | None]:
 
         return lambda seconds: keys_after(seconds) or None
     else:  # noqa: RET505 (mypy skips only this branch when it checks for Windows)
-        import select
         import termios
 
         keyboard = sys.stdin.fileno()

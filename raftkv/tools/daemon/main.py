@@ -5,6 +5,8 @@ stops, a leader transfers its leadership. An exception in any thread ends the pr
 connection caused it: without one of its threads, or after a failed write, the node's responses could be wrong.
 """
 
+__lazy_modules__ = ["raftkv.tools.daemon.health"]
+
 import argparse
 import errno
 import gc
@@ -62,6 +64,7 @@ from raftkv.tools.console.startup import (
 from raftkv.tools.daemon.arguments import AUTO, id_by_host_name, parse_arguments
 from raftkv.tools.daemon.check import check_start, identity_at_start, size_warnings
 from raftkv.tools.daemon.etcd_flags import etcd_variables
+from raftkv.tools.daemon.health import check_health
 from raftkv.tools.daemon.node_log import JsonLog, Output, TextLog, is_journal, print_error
 from raftkv.tools.daemon.process import CAN_RESTART, limit_stacks, restart, share_freed_memory
 from raftkv.tools.daemon.service_manager import ServiceManager
@@ -286,8 +289,6 @@ def _probe(arguments: argparse.Namespace, config: NodeConfig, known: Identity | 
 
     This asks no other member, and needs no valid TLS files, since a running node keeps running without either.
     """
-    from raftkv.tools.daemon.health import check_health  # here, because importing an HTTP client takes 10 ms
-
     may_join = arguments.addresses and (is_auto or (known and not known.members))
     members = parse_members(arguments.addresses) if may_join else _members_given(arguments, known)
     address = (known and known.address) or (members or {}).get(arguments.id, "")

@@ -1,13 +1,12 @@
 """Asks a cluster about its queues and locks, for DOCTOR and the commands LOCKS and QUEUES."""
 
-from collections.abc import Sequence
-from typing import TYPE_CHECKING
+__lazy_modules__ = ["raftkv.client.client"]
 
+from collections.abc import Sequence
+
+from raftkv.client.client import Client
 from raftkv.client.internal import run_on_store
 from raftkv.wire import raft_pb2 as wire
-
-if TYPE_CHECKING:
-    from raftkv.client.client import Client  # a node uses this module, but does not need the client
 
 
 def read_queues(client: Client, name: bytes = b"", holds: int = 1) -> Sequence[wire.QueuesResponse.Queue]:

@@ -1,5 +1,7 @@
 """Checks that no certificate is about to expire, and that the members use their current TLS files."""
 
+__lazy_modules__ = ["raftkv.tools.doctor.certificates"]
+
 import math
 import os
 import time
@@ -16,6 +18,7 @@ from raftkv.common.rpc.tls.expiry import CRITICAL_S, WARNING_S, Expiry, expiry_o
 from raftkv.common.rpc.tls.files import PemFile, TlsError
 from raftkv.common.rpc.tls.revocation import read_revoked
 from raftkv.common.system.text_file import read_limited
+from raftkv.tools.doctor.certificates import der_of, recent_clients, reported_by
 from raftkv.tools.doctor.finding_table import CRITICAL, NOTICE, WARNING
 from raftkv.tools.doctor.profiles import admin_folder, other_profiles, why_locked_out
 from raftkv.tools.doctor.report import Finding, some
@@ -124,12 +127,6 @@ def _advice_for_clients(certificates: Iterable[Fields]) -> str:
 
 def _expiring_clients(view: ExaminedCluster, now: float) -> list[tuple[Fields, str]]:
     """Return the certificates that are about to expire, the earliest first, each with its name and its hosts."""
-    from raftkv.tools.doctor.certificates import (  # here, because the import takes 30 ms
-        der_of,
-        recent_clients,
-        reported_by,
-    )
-
     hosts: defaultdict[tuple[int, str, Fields], list[str]] = defaultdict(list)
     for seen in recent_clients(map(reported_by, view.responding)):
         own = parse_der(der_of(seen.certificate))

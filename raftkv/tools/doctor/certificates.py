@@ -1,20 +1,19 @@
 """Asks the members for their certificates, CAs, revocation lists and recent clients. Needs an administrator."""
 
+__lazy_modules__ = ["raftkv.client.client"]
+
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
+from raftkv.client.client import Client
 from raftkv.common.rpc.tls.trust import is_signed_by
 from raftkv.tools.doctor.view import ExaminedMember, look
 from raftkv.wire.raft_pb2 import Certificates
-
-if TYPE_CHECKING:
-    from raftkv.client.client import Client
 
 
 @dataclass(frozen=True, slots=True)

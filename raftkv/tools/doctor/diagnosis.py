@@ -1,15 +1,20 @@
 """Runs all checks of the command DOCTOR, and sorts the findings: the most important one first."""
 
+__lazy_modules__ = ["raftkv.client.client"]  # a node uses this module for its page
+
 from collections.abc import Callable, Iterable
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from raftkv.client.client import Client
 from raftkv.common.protocol.versions import version_key
 from raftkv.tools.doctor import (
     application_checks,
+    certificate_checks,
     client_checks,
     client_limit_checks,
     cluster_checks,
+    folder_checks,
     machine_checks,
     member_checks,
     replication_checks,
@@ -18,26 +23,9 @@ from raftkv.tools.doctor import (
     store_checks,
 )
 from raftkv.tools.doctor.finding_table import LEVELS, WARNING
+from raftkv.tools.doctor.production_checks import check_production
 from raftkv.tools.doctor.report import Finding, Report
 from raftkv.tools.doctor.view import ExaminedCluster, look
-
-if TYPE_CHECKING:
-    from raftkv.client.client import Client  # a node uses this module, but does not need the client
-
-
-def _check_certificates(view: ExaminedCluster) -> Iterable[Finding]:
-    # Imported here, so that other commands start faster.
-    from raftkv.tools.doctor.certificate_checks import check_certificates
-
-    return check_certificates(view)
-
-
-def _check_folder(view: ExaminedCluster) -> Iterable[Finding]:
-    # Imported here, so that other commands start faster.
-    from raftkv.tools.doctor.folder_checks import check_folder
-
-    return check_folder(view)
-
 
 CHECKS: Final[tuple[Callable[[ExaminedCluster], Iterable[Finding]], ...]] = (
     member_checks.check_clusters,
@@ -65,8 +53,8 @@ CHECKS: Final[tuple[Callable[[ExaminedCluster], Iterable[Finding]], ...]] = (
     store_checks.check_task_data,
     member_checks.check_disk_space,
     machine_checks.check_containers,
-    _check_certificates,
-    _check_folder,
+    certificate_checks.check_certificates,
+    folder_checks.check_folder,
     cluster_checks.check_progress,
     member_checks.check_history,
     member_checks.check_protobuf,
@@ -93,9 +81,6 @@ def diagnose(client: Client, production: bool = False) -> Report:
 
 
 def production_report_on(view: ExaminedCluster) -> Report:
-    # Imported here, so that other commands start faster.
-    from raftkv.tools.doctor.production_checks import check_production
-
     report = report_on(view)
     general = [each for each in report.findings if each.name != "refused_clients"]  # production looks further back
     findings = [

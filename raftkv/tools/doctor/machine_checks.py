@@ -1,18 +1,17 @@
 """Checks whether the members' memory and disks are large enough for the data and for the limits."""
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from raftkv.common.protocol.shortages import (
     COPIES_ON_DISK,
     describe_shortage,
 )
 from raftkv.common.system.units import show_bytes
+from raftkv.server.config.budget import Memory
+from raftkv.server.config.memory import EXCESS_ADVICE, describe_excess, memory_needed
 from raftkv.tools.doctor.report import Finding, sentence
 from raftkv.tools.doctor.view import ExaminedCluster, ExaminedMember
-
-if TYPE_CHECKING:
-    from raftkv.server.config.budget import Memory
 
 _USABLE_MEMORY: Final = 0.9
 """The share of the needed memory that counts as enough, since a machine reports less than its nominal memory."""
@@ -37,8 +36,6 @@ def check_member_sizes(view: ExaminedCluster) -> Iterator[Finding]:
 
 
 def _memory_of(member: ExaminedMember) -> Memory:
-    from raftkv.server.config.budget import Memory  # imported here, as in `_check_set_limits`
-
     deployment = member.reply.examination.deployment
     return Memory(deployment.memory_bytes, 0 if deployment.is_in_container else deployment.memory_bytes)
 
@@ -55,9 +52,6 @@ def check_containers(view: ExaminedCluster) -> Iterator[Finding]:
 
 
 def _check_set_limits(member: ExaminedMember) -> Iterator[Finding]:
-    # Imported here, so that other commands of the client start faster.
-    from raftkv.server.config.memory import EXCESS_ADVICE, describe_excess
-
     if excess := describe_excess(_memory_of(member), member.setting, lambda key: not member.derives(key)):
         yield Finding.of("small_memory", f"{member.name} {excess}", sentence(EXCESS_ADVICE), [member.id])
 
@@ -101,8 +95,6 @@ def _check_lowered_limit(view: ExaminedCluster, leader: ExaminedMember) -> Itera
 
 def _check_memory(member: ExaminedMember) -> Iterator[Finding]:
     """Report a member whose memory is too small for a full store, by the formula in docs/operating/sizing.md."""
-    from raftkv.server.config.memory import memory_needed  # imported here, as in `_check_set_limits`
-
     history = member.setting("MAX_HISTORY_BYTES")
     unsent = member.setting("MAX_UNSENT_BYTES")
     needed = memory_needed(member.reply.quota_bytes, history, unsent)

@@ -1,16 +1,16 @@
 """Writes the commands with which findings end, so that an operator can paste them into a shell."""
 
+__lazy_modules__ = ["raftkv.client.client"]
+
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from raftkv.client.client import Client
 from raftkv.client.internal import cluster_of, settings_of
 from raftkv.common.system.shell import can_pass, quote_bytes
-
-if TYPE_CHECKING:
-    from raftkv.client.client import Client  # a node uses this module, but does not need the client
 
 _route_options: Final[list[str]] = []
 """Options such as --ssh that every printed command needs. They are global, since ssh tunnels apply to the whole process

@@ -1,10 +1,13 @@
 """Checks that the runs of the applications' schedules happen, and words them for DOCTOR and SCHEDULES."""
 
+__lazy_modules__ = ["raftkv.client.coordination.schedules.schedule_status"]
+
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from datetime import datetime
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from raftkv.client.coordination.schedules.schedule_status import ScheduleRun, ScheduleStatus
 from raftkv.client.errors import Error
 from raftkv.common.protocol.client_identity import as_text
 from raftkv.common.protocol.key_ranges import quoted
@@ -13,9 +16,6 @@ from raftkv.common.protocol.schedule_records import FAILED, LOST, MAX_MESSAGE_BY
 from raftkv.tools.doctor.remedies import with_command
 from raftkv.tools.doctor.report import Finding, first_few
 from raftkv.tools.doctor.view import ExaminedCluster
-
-if TYPE_CHECKING:  # a node uses this module, but does not need the client
-    from raftkv.client.coordination.schedules.schedule_status import ScheduleRun, ScheduleStatus
 
 _FORGET: Final = "If the schedule is retired, delete its record"
 

@@ -1,14 +1,17 @@
 """Asks all members for their status, metrics, settings and clocks, which the checks of DOCTOR then examine."""
 
+__lazy_modules__ = ["raftkv.client.client", "raftkv.server.config"]
+
 import re
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from raftkv.client.access.relay import RelayAddress
 from raftkv.client.administration import Administration, NodeStatus, without_vote, witnesses
+from raftkv.client.client import Client
 from raftkv.client.discovery.known_member import KnownMember
 from raftkv.client.discovery.routes import ATTEMPTS_PER_MEMBER
 from raftkv.client.failures import NO_FAILURE, MemberFailure, member_failure, too_old
@@ -18,10 +21,8 @@ from raftkv.common.protocol.metric_table import check_declared
 from raftkv.common.protocol.versions import is_too_old
 from raftkv.common.rpc import StatusCode
 from raftkv.common.rpc.errors import RpcError
+from raftkv.server.config import NodeConfig
 from raftkv.wire.raft_pb2 import StatusReply, StatusRequest
-
-if TYPE_CHECKING:
-    from raftkv.client.client import Client  # a node uses this module, but does not need the client
 
 PAUSE_S: Final = 1.0
 """The pause between two status calls to a member. The times in the two responses show how fast its clock runs."""
@@ -125,8 +126,6 @@ class ExaminedMember:
 
     def setting(self, key: str) -> float:
         """Return the value of a numeric setting, or its default."""
-        from raftkv.server.config import NodeConfig  # imported here, so that other commands start faster
-
         return float(self.settings.get(key) or getattr(NodeConfig(), key.lower()))
 
 

@@ -1,5 +1,7 @@
 """Translates etcd's flags for TLS and tokens into settings, and makes the certificates of `--auto-tls`."""
 
+__lazy_modules__ = ["raftkv.tools.certificates"]
+
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
@@ -8,6 +10,7 @@ from urllib.parse import urlsplit
 from raftkv.common.rpc.tls.contexts import own_certificate
 from raftkv.common.rpc.tls.files import NotYetValid, Pair, PemFile, TlsError
 from raftkv.core.storage.interface import StorageError
+from raftkv.tools.certificates import new_certificate
 from raftkv.tools.console.arguments import WrongUsage
 from raftkv.tools.daemon.etcd_flags import duration
 from raftkv.tools.etcd.sources import Flags
@@ -101,8 +104,6 @@ def _self_signed(flags: Flags, side: str, urls: Sequence[str]) -> tuple[str, str
         with suppress(NotYetValid):
             own_certificate(Pair(PemFile("", cert), PemFile("", key)))
         return str(cert), str(key)
-    from raftkv.tools.certificates import new_certificate  # here, because the import takes 30 ms
-
     years = flags.get("self-signed-cert-validity", "1")
     if not (years.isdecimal() and 0 < int(years) <= 1000):
         raise WrongUsage(f"{flags.spelling('self-signed-cert-validity')} must be from 1 to 1000 years, not {years!r}")

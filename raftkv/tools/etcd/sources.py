@@ -1,5 +1,7 @@
 """Reads etcd's flags from the command line and the environment, or from the file of `--config-file`."""
 
+__lazy_modules__ = ["yaml"]
+
 import difflib
 import re
 from collections.abc import Iterator, Mapping, Sequence
@@ -8,6 +10,8 @@ from dataclasses import dataclass, field
 from itertools import accumulate
 from pathlib import Path
 from typing import Final
+
+import yaml
 
 from raftkv.common.system.text_file import SMALL_FILE_BYTES, read_limited
 from raftkv.common.system.units import parse_whole
@@ -137,8 +141,6 @@ def _replace_by_file(others: Flags, path: str) -> Flags:
 
 
 def _read_file(path: str) -> Flags:
-    import yaml  # here, because the import takes 20 ms
-
     # Both loaders leave all values as text. The C loader is preferred: like etcd's parser, which is a port of it, it
     # accepts tabs between words.
     loader = getattr(yaml, "CBaseLoader", yaml.BaseLoader)

@@ -1,6 +1,10 @@
 """Makes a certificate for the nodes of a test's cluster."""
 
+__lazy_modules__ = ["raftkv.tools.certificates"]
+
 from pathlib import Path
+
+from raftkv.tools.certificates import new_certificate
 
 
 def tls_settings(cert: Path) -> dict[str, str]:
@@ -11,8 +15,6 @@ def tls_settings(cert: Path) -> dict[str, str]:
 
 def make_certificate(directory: Path) -> Path:
     """Create the self-signed certificate tls.crt and its key tls.key."""
-    from raftkv.tools.certificates import new_certificate  # here, because the import takes 30 ms
-
     cert = directory / "tls.crt"
     new_certificate("raftkv-test", ["localhost", "127.0.0.1", "::1"], 3650, None).save(cert, cert.with_suffix(".key"))
     return cert

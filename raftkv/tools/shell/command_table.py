@@ -4,10 +4,13 @@
 error says what to use instead. `note` explains a result that a user of these programs may not expect.
 """
 
+__lazy_modules__ = ["difflib", "raftkv.tools.doctor.diagnosis", "raftkv.tools.shell.commands.exports"]
+
 import re
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from difflib import get_close_matches
 from itertools import accumulate, takewhile
 from textwrap import indent
 from typing import Any, Final, NoReturn
@@ -118,6 +121,19 @@ class ParsedCommand:
 def _set(client: Client, key: bytes, value: bytes) -> str:
     client.set(key, value)
     return "OK"
+
+
+# The table names these three instead of what they call, so that the other commands do not resolve the lazy imports.
+def _doctor(client: Client, **options: Any) -> Value:
+    return diagnose(client, **options)
+
+
+def _export(client: Client, prefix: bytes = b"", **options: Any) -> Iterator[Value]:
+    return export_keys(client, prefix, **options)
+
+
+def _import(client: Client, path: bytes = b"", **options: Any) -> str:
+    return import_keys(client, path, **options)
 
 
 def _get_many(client: Client, *keys: bytes) -> list[bytes | None]:
@@ -393,7 +409,7 @@ COMMANDS: Final = {
         Command(
             "DOCTOR [--production]",
             "diagnose problems of the cluster, and suggest fixes",
-            diagnose,
+            _doctor,
             (0, 0),
             options={"production": None},
         ),
@@ -477,7 +493,7 @@ COMMANDS: Final = {
         Command(
             "EXPORT [prefix] [--revision N] [--backup FILE] [--jobs]",
             "print the keys as JSON lines, with their times to live",
-            export_keys,
+            _export,
             (0, 1),
             options={"revision": number, "backup": parse_path, "jobs": None},
             takes_any_word=True,
@@ -485,7 +501,7 @@ COMMANDS: Final = {
         Command(
             "IMPORT [path] [--missing]",
             "import the output of EXPORT from a file or a pipe",
-            import_keys,
+            _import,
             (0, 1),
             changes=True,
             options={"missing": None},
@@ -736,8 +752,6 @@ def _split_raw(text: str) -> list[str]:
 
 def unknown(name: str, may_be_address: bool = False) -> str:
     """Return the error text for an unknown command, with a hint: a similar command, what to do instead, or HELP."""
-    from difflib import get_close_matches
-
     if name.lower() in TOOLS:
         return _about_tool(name.lower())
     upper = name[:100].upper()  # `get_close_matches` takes 40 bytes for each character of a wrong file's line

@@ -4,6 +4,8 @@ It reads commands from a terminal, a pipe, `-c` or the command line itself. shel
 responses.py writes the responses.
 """
 
+__lazy_modules__ = ["raftkv.tools.deploy.ssh.tunnels", "raftkv.tools.shell.prompt", "subprocess"]
+
 import argparse
 import logging
 import os
@@ -38,6 +40,7 @@ from raftkv.tools.console.arguments import (
 from raftkv.tools.console.program import Failed
 from raftkv.tools.console.startup import INTERRUPTED, give_up_output, leave_ctrl_c
 from raftkv.tools.console.streams import has_all_arrived, is_terminal, read_typed_line
+from raftkv.tools.deploy.ssh.tunnels import through_ssh
 from raftkv.tools.shell.command_line import HELP, is_address, may_be_address, split_freely, split_literally
 from raftkv.tools.shell.command_table import (
     ParsedCommand,
@@ -53,6 +56,7 @@ from raftkv.tools.shell.command_table import (
 from raftkv.tools.shell.commands.options import is_option
 from raftkv.tools.shell.commands.programs import Terminated, caught, disable_fork_handlers, interruptible
 from raftkv.tools.shell.commands.users import ask_password
+from raftkv.tools.shell.prompt import CompletionWords, make_prompt
 from raftkv.tools.shell.responses import Value, notify
 from raftkv.tools.shell.runner import Shell
 from raftkv.version import __version__
@@ -120,8 +124,6 @@ def _route(program: str, arguments: argparse.Namespace) -> AbstractContextManage
     """Return a context in which the client connects through ssh, if the arguments ask for that."""
     if not (arguments.ssh or arguments.ssh_user):
         return nullcontext()
-    from raftkv.tools.deploy.ssh.tunnels import through_ssh  # here, because most commands do not need it
-
     options = {"profile": arguments.profile, "ca": None, "cert": None, "key": None}
     return through_ssh(program, arguments, choose_target(arguments.addresses or None, options).addresses)
 
@@ -313,8 +315,6 @@ def _run_prompt(shell: Shell, timeout: float) -> None:
     if falls_back("prompt_toolkit"):
         _run_typed_lines(shell, _plain_prompt, lambda request, value: None)
         return
-    from raftkv.tools.shell.prompt import CompletionWords, make_prompt
-
     known = CompletionWords()
     known.remember_members(rows)
     # prompt_toolkit reads Ctrl-C as a key, and so needs no signal.

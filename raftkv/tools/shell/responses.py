@@ -4,6 +4,26 @@ The package rich draws tables. It is imported only when there is a table to draw
 scripts that start the client many times.
 """
 
+__lazy_modules__ = [
+    "json",
+    "raftkv.client.coordination.queues.failure_records",
+    "raftkv.client.coordination.queues.job_status",
+    "raftkv.client.coordination.schedules.schedule_status",
+    "raftkv.client.keys.entries",
+    "raftkv.client.keys.space",
+    "raftkv.client.watches.feed",
+    "raftkv.common.protocol.schedule_records",
+    "raftkv.server.web.moment",
+    "raftkv.tools.doctor.applications",
+    "raftkv.tools.doctor.client_load",
+    "raftkv.tools.doctor.report",
+    "raftkv.tools.doctor.schedule_checks",
+    "raftkv.tools.shell.top.live",
+    "rich.box",
+    "rich.console",
+    "rich.table",
+]
+
 import json
 import re
 import select
@@ -14,6 +34,10 @@ from dataclasses import asdict
 from datetime import datetime
 from itertools import zip_longest
 from typing import Any, Final, NamedTuple, TextIO
+
+from rich.box import SIMPLE_HEAD
+from rich.console import Console
+from rich.table import Table
 
 from raftkv.client.client import ClusterMember, Error, NodeStatus, OutcomeUnknown
 from raftkv.client.coordination.queues.failure_records import JobFailure
@@ -101,7 +125,7 @@ class QueueRow(NamedTuple):
     is_paused: bool = False
 
 
-class FailedJobs(list[Entry]):
+class FailedJobs(list["Entry"]):  # quoted, since a base class would resolve the lazy import
     """The result of FAILED. The key of each entry is the id of a job."""
 
     failures: list[JobFailure | None]
@@ -168,7 +192,19 @@ class TextPrinter:
         self._out = out
 
     def value(self, value: Value) -> None:
-        match value:
+        match value:  # the built-in types come first, since testing for another class imports its module
+            case None:
+                self._write(b"(nil)\n")
+            case ExitStatus():
+                pass  # only the program writes output
+            case int():  # a bool too
+                self._write(b"%d\n" % value)
+            case JsonLines():
+                _write_json_lines(self._out, value)
+            case bytes():
+                self._write(value + b"\n")
+            case str():
+                self._write(to_bytes(value) + b"\n")
             case FailedJobs() if value.reasons:
                 for job, reason in zip(value, value.reasons, strict=True):
                     self._write(_words(job.key, job.value) + to_bytes(f"  {reason}\n"))
@@ -196,18 +232,6 @@ class TextPrinter:
             case Results():
                 for each in (value.succeeded, *value.values):
                     self.value(each)
-            case None:
-                self._write(b"(nil)\n")
-            case ExitStatus():
-                pass  # only the program writes output
-            case int():  # a bool too
-                self._write(b"%d\n" % value)
-            case JsonLines():
-                _write_json_lines(self._out, value)
-            case bytes():
-                self._write(value + b"\n")
-            case str():
-                self._write(to_bytes(value) + b"\n")
             case Report():
                 self._write(to_bytes(value.text()) + b"\n")
             case dict():  # a picture with colours
@@ -283,10 +307,6 @@ class TextPrinter:
         if falls_back("rich"):
             self._write(_plain_table([headings, *(words for words, _ in rows)]).encode())
             return
-        from rich.box import SIMPLE_HEAD
-        from rich.console import Console
-        from rich.table import Table
-
         has_terminal = self._out.isatty()
         # Each member is one line, however long: to fit a narrow terminal, rich would cut digits off.
         # In an IPv6 address, rich would take [fd00::1] for markup, and :ab: for an emoji.

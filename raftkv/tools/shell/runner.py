@@ -1,5 +1,7 @@
 """Runs the commands of the program `raftkv` one after the other, and shows on a terminal why a command waits."""
 
+__lazy_modules__ = ["raftkv.tools.doctor.report"]
+
 import re
 import signal
 import sys
@@ -243,7 +245,7 @@ class Shell:
             self._printer.value_of_failure(value, NotApplied(f"all members are unreachable; {NOT_READ}", "UNAVAILABLE"))
         else:
             self._printer.value(value)
-            if isinstance(value, Report) and value.has_failed:
+            if command == "DOCTOR" and isinstance(value, Report) and value.has_failed:
                 self.status = 1
 
     def _note(self, command: str, hint: str) -> None:

@@ -5,23 +5,23 @@ job that a worker has taken meanwhile. To clear a queue, one transaction covers 
 changed, each job of the group is read again and cancelled separately.
 """
 
+__lazy_modules__ = ["raftkv.client.store"]
+
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from functools import partial
 from itertools import batched
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from raftkv.client.coordination.queues.failure_records import delete_records
 from raftkv.client.errors import NotApplied
 from raftkv.client.keys.scan import KeyScan
 from raftkv.client.keys.transactions import Exists
+from raftkv.client.store import RemoteStore
 from raftkv.common.protocol.operations import Code
 from raftkv.common.protocol.queue_keys import FAILED, JOBS, PRIORITY, TAKEN, is_delayed, is_failed_job
 from raftkv.common.system.unpatched_clock import monotonic
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.etcd.kv_pb2 import KeyValue
-
-if TYPE_CHECKING:
-    from raftkv.client.store import RemoteStore
 
 GROUP: Final = 32
 """The jobs in one transaction. With three keys each, they stay below the default MAX_TXN_OPS, and below the size of a

@@ -1,10 +1,15 @@
 """Computes the times at which a cron expression is due, in whole seconds since the epoch."""
 
+__lazy_modules__ = ["cronsim", "zoneinfo"]  # a clone may lack cronsim
+
 import hashlib
 from contextlib import suppress
 from datetime import UTC, datetime, tzinfo
 from datetime import timezone as fixed_offset
 from itertools import takewhile
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError, available_timezones
+
+from cronsim import CronSim, CronSimError
 
 from raftkv.client.arguments import check_type
 from raftkv.client.coordination.schedules.cron_syntax import excerpt, refusal, translate
@@ -14,9 +19,6 @@ from raftkv.client.errors import WrongType, WrongValue
 class DueTimes:
     def __init__(self, expression: str, timezone: str | tzinfo, now: float) -> None:
         """Raises WrongValue for a wrong expression, for one that never matches, and for an unknown zone."""
-        # Imported here, because nodes that run from a clone lack this package.
-        from cronsim import CronSim, CronSimError
-
         check_type("expression", expression, str)
         self.expression = expression
         fields = translate(expression)
@@ -73,9 +75,6 @@ class DueTimes:
 
 
 def _zone_of(zone: str | tzinfo) -> tzinfo:
-    # Imported here, because most programs do not need it.
-    from zoneinfo import ZoneInfo, ZoneInfoNotFoundError, available_timezones
-
     if isinstance(zone, ZoneInfo | fixed_offset):
         return zone
     if not isinstance(zone, str):  # a zone of pytz would give wrong offsets, since cronsim does not call `localize`

@@ -4,8 +4,12 @@ As in etcd, a list is only a set of serial numbers. OpenSSL's own check would re
 expired, and those of each CA that has no list.
 """
 
+__lazy_modules__ = ["cryptography"]
+
 import re
 from typing import Final
+
+from cryptography import x509
 
 from raftkv.common.rpc.tls.files import PemFile, read, wrong
 
@@ -16,8 +20,6 @@ def read_revoked(file: PemFile | None) -> frozenset[int]:
     """The serial numbers in all lists of the file. Raises TlsError."""
     if file is None:
         return frozenset()
-    from cryptography import x509  # here, because the import takes 30 ms
-
     data = read(file)
     try:
         blocks = re.findall(rb"-----BEGIN X509 CRL-----.*?-----END X509 CRL-----", data, re.DOTALL)

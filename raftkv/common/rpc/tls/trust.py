@@ -7,12 +7,16 @@ OpenSSL checks nothing when a client resumes a session of TLS 1.2, and `ssl` can
 dates of such a connection are checked here.
 """
 
+__lazy_modules__ = ["cryptography"]
+
 import logging
 import time
 import weakref
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple, Protocol
+
+from cryptography import exceptions, x509
 
 from raftkv.common.rpc.tls.der import Fields, parse_pem
 from raftkv.common.rpc.tls.files import Note, PemFile, Reloading
@@ -148,8 +152,6 @@ class Trust:
 
 def is_signed_by(certificate: bytes, ca: bytes) -> bool:
     """Whether this CA has signed the certificate. Both are in DER."""
-    from cryptography import exceptions, x509  # here, because the import takes 30 ms
-
     with suppress(
         ValueError, TypeError, x509.InvalidVersion, exceptions.InvalidSignature, exceptions.UnsupportedAlgorithm
     ):

@@ -8,6 +8,8 @@ program adds two query parameters: `run` from the previous response, and `after`
 get only new `traffic`, it passes that response's `time` as `since`.
 """
 
+__lazy_modules__ = ["raftkv.server.web.document"]
+
 import json
 from base64 import b64encode
 from collections.abc import Callable, Iterable, Iterator
@@ -26,6 +28,7 @@ from raftkv.server.services.auth.callers import Caller
 from raftkv.server.services.member_calls import call_member
 from raftkv.server.services.observation.holders import LockClients
 from raftkv.server.services.server import Server
+from raftkv.server.web.document import document, security_headers
 from raftkv.server.web.observer import Observer, parse_query
 from raftkv.wire import raft_pb2 as wire
 
@@ -222,7 +225,5 @@ def _describe_usage(usage: wire.UsageResponse) -> dict[str, Any]:
 
 @cache
 def _page(node: int) -> tuple[bytes, tuple[tuple[str, str], ...]]:
-    from raftkv.server.web.document import document, security_headers  # here, because most nodes never show their page
-
     html = document("node", data={"node": node}, title=f"raftkv node {node}")
     return html.encode(), tuple(security_headers(html).items())

@@ -6,6 +6,9 @@ is empty, so a few remaining small keys can keep the memory of many deleted ones
 process's *overhead*, which lowers its budget.
 """
 
+__lazy_modules__ = ["ctypes"]
+
+import ctypes
 import math
 import sys
 from collections.abc import Callable
@@ -133,6 +136,4 @@ def _trim_heap() -> None:
     """Return the free pages of glibc's heap. By itself, glibc returns only those at the heap's end."""
     if sys.platform == "linux":
         with suppress(AttributeError, ImportError, OSError):  # another C library, or a Python without ctypes
-            import ctypes
-
             ctypes.CDLL(None).malloc_trim(0)

@@ -1,5 +1,7 @@
 """The command ALARM, which lists and clears the alarms NOSPACE and CORRUPT."""
 
+__lazy_modules__ = ["raftkv.server.api.etcd_names", "raftkv.wire.etcd.rpc_pb2"]
+
 from typing import Final
 
 from raftkv.client.client import Client

@@ -1,5 +1,7 @@
 """The command CLIENTS. It asks all members, since each serves clients of etcd's API."""
 
+__lazy_modules__ = ["raftkv.tools.doctor.client_load", "raftkv.tools.doctor.view"]
+
 from typing import Final
 
 from raftkv.client.client import Client

@@ -3,6 +3,15 @@
 Each is one conditional transaction, which is marked as an operator's intervention so that the leader logs it.
 """
 
+__lazy_modules__ = [
+    "raftkv.client.keys.entries",
+    "raftkv.client.keys.transactions",
+    "raftkv.client.store",
+    "raftkv.common.protocol.celery_jobs",
+    "raftkv.common.protocol.requests",
+    "raftkv.wire.etcd.rpc_pb2",
+]
+
 from time import monotonic
 from typing import Final
 

@@ -1,5 +1,12 @@
 """The commands GET, RANGE and WATCH, and the scans of keys that LOCKS, RETRY and EXPORT need."""
 
+__lazy_modules__ = [
+    "raftkv.client.keys.entries",
+    "raftkv.client.keys.scan",
+    "raftkv.client.watches.feed",
+    "raftkv.wire.etcd.kv_pb2",
+]
+
 from collections.abc import Iterator
 from itertools import islice
 from typing import Any, Final

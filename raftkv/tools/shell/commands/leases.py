@@ -1,5 +1,7 @@
 """The commands LEASE and PUT. A key can be attached to a lease, and is deleted when the lease ends."""
 
+__lazy_modules__ = ["raftkv.client.store"]
+
 from collections.abc import Iterator, Sequence
 from typing import Final
 

@@ -1,5 +1,11 @@
 """The commands LOCK, LOCKS and ELECT. With ELECT, clients elect a leader among themselves."""
 
+__lazy_modules__ = [
+    "raftkv.client.coordination.holds.elections",
+    "raftkv.client.coordination.holds.locks",
+    "raftkv.tools.doctor.applications",
+]
+
 from collections.abc import Iterator, Sequence
 from typing import Final
 

@@ -9,6 +9,13 @@ If this process is in the foreground of a terminal, the program shares the termi
 password work. Otherwise the program gets its own process group, and this process sends signals to the whole group.
 """
 
+__lazy_modules__ = [
+    "raftkv.client.coordination.holds.elections",
+    "raftkv.client.coordination.holds.leases",
+    "raftkv.client.coordination.holds.locks",
+    "subprocess",
+]
+
 import os
 import signal
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -45,11 +52,14 @@ class Terminated(KeyboardInterrupt):
     exit status."""
 
 
+type Holding = Lock | Election | Lease
+
+
 @dataclass(frozen=True)
 class Held:
     """A lock, leadership or lease that the client holds until a program has ended."""
 
-    holding: Lock | Election | Lease
+    holding: Holding
     ttl: int
     """The lease's TTL in seconds."""
     release: Callable[[], object]

@@ -1,5 +1,19 @@
 """The commands QUEUES, JOBS, ENQUEUE, PAUSE, RESUME, CANCEL, FAILED, RETRY and DISCARD, for work queues."""
 
+__lazy_modules__ = [
+    "difflib",
+    "raftkv.client.coordination.queues.cancellation",
+    "raftkv.client.coordination.queues.failure_records",
+    "raftkv.client.coordination.queues.job_status",
+    "raftkv.client.coordination.queues.retrying",
+    "raftkv.client.keys.entries",
+    "raftkv.client.store",
+    "raftkv.common.protocol.celery_jobs",
+    "raftkv.tools.doctor.applications",
+    "raftkv.tools.shell.commands.celery_pieces",
+    "raftkv.tools.shell.commands.interventions",
+]
+
 import sys
 from collections.abc import Iterable, Sequence
 from contextlib import suppress

@@ -1,5 +1,7 @@
 """The commands QUOTA and DELPREFIX."""
 
+__lazy_modules__ = ["raftkv.client.keys.space", "raftkv.client.store"]
+
 import sys
 
 from raftkv.client.client import Client

@@ -5,6 +5,8 @@
 The position of a word decides whether it is a keyword, so keys and values may be called IF or AND.
 """
 
+__lazy_modules__ = ["raftkv.client.keys.entries", "raftkv.client.keys.transactions"]
+
 from collections import deque
 from collections.abc import Callable
 from typing import Final

@@ -1,8 +1,11 @@
 """The commands USER, ROLE and AUTH, for users and their rights."""
 
+__lazy_modules__ = ["getpass", "raftkv.client.users"]
+
 import re
 import sys
 from collections.abc import Sequence
+from getpass import getpass
 from typing import Final, get_args
 
 from raftkv.client.arguments import NO_END, range_of_prefix
@@ -150,8 +153,6 @@ def ask_password(question: str) -> str:
     then makes the terminal show typed text again."""
     if sys.stdin is None or not is_terminal(sys.stdin):
         return ""
-    from getpass import getpass
-
     leave_ctrl_c()
     try:
         return getpass(question)

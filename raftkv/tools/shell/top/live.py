@@ -1,5 +1,12 @@
 """Observes a cluster by asking each member, and redraws a picture of it on a terminal until the user quits."""
 
+__lazy_modules__ = [
+    "raftkv.server.web.moment",
+    "raftkv.server.web.observer",
+    "raftkv.tools.shell.top.picture",
+    "shutil",
+]
+
 import os
 import re
 import shutil

@@ -5,7 +5,8 @@ from functools import partial
 
 from raftkv import Client, Error
 from raftkv.client.access import access
-from raftkv.client.coordination.holds.leases import TTL_S, KeptLease
+from raftkv.client.arguments import TTL_S
+from raftkv.client.coordination.holds.leases import KeptLease
 from raftkv.client.pipeline import blocking
 from raftkv.client.pipeline.calls import PendingCall
 from raftkv.client.runtime import clock

@@ -4,7 +4,7 @@ Member 1 leads at first, and member 2 is its successor."""
 
 import pytest
 
-from raftkv.client.coordination.holds.leases import TTL_S
+from raftkv.client.arguments import TTL_S
 from raftkv.client.discovery.race import MAX_CANDIDATES
 from raftkv.common.protocol.operations import Code
 from raftkv.common.protocol.versions import OLDEST_PEER_VERSION, ORDER_VERSION
