@@ -46,9 +46,10 @@ client = Client(RAFTKV_URL)  # begin the names of keys, locks and queues with "{
 
 # ---- Celery ----
 import os
-import raftkv.contrib.celery
+from importlib import import_module
 from celery import Celery
 
+import_module("raftkv.contrib.celery")  # registers raftkv://
 {set_url}
 app = Celery("{name}")
 app.conf.update(
