@@ -1,5 +1,7 @@
 """The command BACKUP."""
 
+__lazy_modules__ = ["raftkv.client.backup_file", "raftkv.tools.shell.commands.backup_space"]
+
 import os
 import select
 import stat
@@ -10,8 +12,9 @@ from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
-from typing import TYPE_CHECKING, Final, TextIO
+from typing import Final, TextIO
 
+from raftkv.client.backup_file import BackupInfo, Progress, confirm_backup, earlier_backups, make_backup, stream_backup
 from raftkv.client.client import Client
 from raftkv.client.errors import NotApplied, OutcomeUnknown
 from raftkv.client.internal import cluster_of
@@ -23,11 +26,9 @@ from raftkv.common.system.shell import path_problem
 from raftkv.common.system.units import show_keys
 from raftkv.tools.console.streams import is_terminal
 from raftkv.tools.console.words import UsageError
+from raftkv.tools.shell.commands.backup_space import check_space
 from raftkv.tools.shell.commands.file_names import to_file_name
 from raftkv.tools.shell.responses import notify
-
-if TYPE_CHECKING:
-    from raftkv.client.backup_file import BackupInfo, Progress
 
 METRIC: Final = "raftkv_backup_timestamp_seconds"
 _BACKLOG_PIECES: Final = 1024
@@ -52,8 +53,6 @@ def backup(
 
 
 def _to_stdout(client: Client, compress: bool) -> str:
-    from raftkv.client.backup_file import confirm_backup, stream_backup
-
     if sys.__stdout__ is None or is_terminal(sys.stdout):
         raise UsageError("--stdout needs a pipe or a file, as in: raftkv BACKUP --stdout > backup.raftkv")
     _check_output_is_exclusive()
@@ -135,8 +134,6 @@ def _summary(made: BackupInfo) -> str:
 
 
 def _to_file(client: Client, path: bytes, keep: int, metrics: Path | None, compress: bool) -> str:
-    from raftkv.client.backup_file import earlier_backups  # imported here, since it imports the storage, which is slow
-
     place = os.path.expanduser(to_file_name(path))
     is_directory = os.path.isdir(place)
     if keep and not is_directory:
@@ -168,9 +165,6 @@ def _leaving_space(
     saving: Progress,
 ) -> BackupInfo:
     """Make a backup if it leaves the nodes enough space. The result of `check_space` is added to `displaced`."""
-    from raftkv.client.backup_file import make_backup
-    from raftkv.tools.shell.commands.backup_space import check_space
-
     directory = place if os.path.isdir(place) else os.path.dirname(os.path.abspath(place))
     is_checked = False
 

@@ -1,11 +1,13 @@
 """Reads the keys of an old revision or of a backup, and chooses those that are safe to write again."""
 
+__lazy_modules__ = ["raftkv.core.state.machine", "raftkv.server.services.kv.undo", "raftkv.tools.datadir.backup_source"]
+
 import os
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from raftkv.client.client import Client
 from raftkv.client.errors import NOT_READ, NotApplied
@@ -15,13 +17,14 @@ from raftkv.common.protocol.key_ranges import prefix_range
 from raftkv.common.protocol.queue_keys import split_key
 from raftkv.common.protocol.revisions import from_etcd
 from raftkv.common.system.units import show_keys
+from raftkv.core.state.machine import FrozenState
+from raftkv.server.services.kv.undo import old_key, why_unreadable
+from raftkv.tools.console.program import Failed
 from raftkv.tools.console.words import UsageError
+from raftkv.tools.datadir.backup_source import read_source
 from raftkv.tools.shell.commands.export_lines import ExportedKey
 from raftkv.tools.shell.responses import notify
 from raftkv.wire.raft_pb2 import OldKey, OldKeysRequest
-
-if TYPE_CHECKING:
-    from raftkv.core.state.machine import FrozenState
 
 _REASONS: Final = {OldKey.LEASED: "of locks and other holders of leases", OldKey.EXPIRED: "whose time to live is over"}
 _OF_JOBS: Final = "of jobs (--jobs includes them)"
@@ -57,8 +60,6 @@ def live_keys(client: Client, first: bytes, last: bytes, revision: int) -> dict[
 
 def from_backup(path: Path, prefix: bytes, revision: int | None) -> Iterator[OldKeyAt]:
     state = _read_state(path)
-    from raftkv.server.services.kv.undo import old_key, why_unreadable
-
     items = iter(sorted(item for part in state.records.parts for item in part.items() if item[0].startswith(prefix)))
     if revision is not None:
         if problem := why_unreadable(state, revision):
@@ -76,9 +77,6 @@ def from_backup(path: Path, prefix: bytes, revision: int | None) -> Iterator[Old
 def _read_state(path: Path) -> FrozenState:
     if os.path.exists(path) and not (os.path.isfile(path) or os.path.isdir(path)):
         raise UsageError(f"{path} is not a regular file: save the backup in one first")
-    from raftkv.tools.console.program import Failed
-    from raftkv.tools.datadir.backup_source import read_source  # here, since a node's code takes long to import
-
     try:
         backup = read_source(str(path), lambda step, done, total: None)
     except Failed as error:
