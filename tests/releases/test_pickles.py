@@ -7,10 +7,10 @@ import sys
 
 import pytest
 
-from raftkv import WrongValue
+from raftkv import Client, WrongValue
 from tests.releases import pickling_program
 from tests.support.long_tests import slow_test
-from tests.support.processes import Cluster, run
+from tests.support.processes import Cluster, free_addresses, run
 from tests.support.releases import LAST_RELEASE, program_of
 
 pytestmark = slow_test
@@ -37,6 +37,21 @@ def test_objects_keep_their_attributes_and_have_the_new_ones(pickles):
     assert len(pickles) > 40
     for data, seen in pickles:
         assert pickling_program.describe(pickle.loads(data)).items() >= seen.items()
+
+
+def test_objects_can_be_pickled_again(pickles):
+    for data, seen in pickles:
+        again = pickle.loads(pickle.dumps(pickle.loads(data)))
+        assert pickling_program.describe(again).items() >= seen.items()
+
+
+def test_new_views_load_in_the_last_release(tmp_path):
+    with Client(free_addresses(1)) as client:
+        (tmp_path / "view").write_bytes(pickle.dumps(client.view("users/")))
+    environment = {**os.environ, "PYTHONPATH": str(program_of(LAST_RELEASE, tmp_path / "release").parent)}
+    program = "import pickle; print(type(pickle.load(open('view', 'rb'))).__name__)"
+    done = run([sys.executable, "-c", program], tmp_path, env=environment)
+    assert done.stdout == "View\n", done.stderr
 
 
 def test_outcome_knows_what_it_has_read(pickles):
