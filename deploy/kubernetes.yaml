@@ -101,7 +101,7 @@ spec:
             - { name: RAFTKV_MEMBERS, value: "kv-{0..2}.kv.$(NAMESPACE).svc.cluster.local:50051" }
             - { name: RAFTKV_CLIENT_LISTEN, value: ":2379" }
             - { name: RAFTKV_MONITORING_LISTEN, value: ":2381" }
-            - { name: RAFTKV_TRUSTED_NETWORKS, value: "*" } # pods may have any address; needs an image from 2.0.0 on
+            - { name: RAFTKV_TRUSTED_NETWORKS, value: "*" } # pods may have any address
             - { name: RAFTKV_ADDRESSES, value: "127.0.0.1:2379" } # for the client
             - { name: RAFTKV_MAX_STATE_BYTES, value: 1 GiB }
           ports:

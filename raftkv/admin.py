@@ -1,4 +1,4 @@
-"""Keeps `python -m raftkv.admin` working; the program is raftkv/tools/datadir/main.py."""
+"""Runs raftkv/tools/datadir/main.py as `python -m raftkv.admin`, which the scripts that 2.0.0 has installed call."""
 
 import sys
 

@@ -168,7 +168,7 @@ def test_founders_cannot_change_but_a_member_can_be_added_and_removed(node):
         logs_it = f"{KUBECTL} logs kv-3 | grep -F 'ADD {add.split()[-1]}'"
         wait_until(lambda: node.succeeds(logs_it), "the pod logs the command", 120)
         node.run(f"{add}{ROLLED_OUT}", 500)
-        assert len(re.findall("voter|leader", node.run(f"{RAFTKV} MEMBERS"))) == 4
+        assert len(re.findall("voter|leader", node.run(f"{RAFTKV} MEMBER LIST"))) == 4
         node.run(f"{RAFTKV} MEMBER REMOVE 4")
         node.resize(0)
         node.run(f"{KUBECTL} delete pvc data-kv-3")

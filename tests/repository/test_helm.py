@@ -5,24 +5,18 @@ import shutil
 import pytest
 import yaml
 
+from raftkv.tools.deploy.setup import main
 from raftkv.version import __version__
 from tests.harness.hosts.manual import blocks
 from tests.support.helm import CHART, by_name, helm, needs_helm, rendered
 from tests.support.long_tests import slow_test
 from tests.support.pods import environment_of
+from tests.support.programs import run_main
 from tests.support.setup_folders import HOSTS, set_up
 
 ISSUER = {"issuer": {"name": "ca"}}
 SHOP = {"name": "shop", "quota": "1GiB"}
 EVERYTHING = {"tls": ISSUER, "applications": [SHOP], "settings": {"LEASES": "off"}, "addedMembers": 1}
-TRUSTED_BY_IMAGE = {
-    "raftkv:1.10.0": None,
-    "registry:5000/raftkv:v1.10.0-slim": None,
-    f"raftkv:1@sha256:{'a' * 64}": None,
-    "raftkv:2.0.0": "*",
-    "raftkv:10.1": "*",
-    "registry:1/raftkv": "*",
-}
 PLACEMENT = {
     "imagePullSecrets": [{"name": "registry"}],
     "nodeSelector": {"pool": "databases"},
@@ -96,13 +90,27 @@ def test_chart_and_manifests_make_the_same_cluster(tmp_path):
 
 @needs_helm
 @slow_test
-@pytest.mark.parametrize(("image", "trusted"), TRUSTED_BY_IMAGE.items())
-def test_all_networks_are_trusted_unless_the_image_refuses_that_setting(image, trusted, tmp_path):
+@pytest.mark.parametrize("image", ["raftkv:2.0.0", "raftkv:10.1.0", "registry:1/raftkv", "our-raftkv:1.0.0"])
+def test_all_networks_are_trusted(image, tmp_path):
     set_up(tmp_path, *HOSTS, "--for", "kubernetes", "--namespace", "staging", "--image", image)
     for parts in rendered(image=image), by_name((tmp_path / "kubernetes/nodes.yaml").read_text()):
         [node] = parts["StatefulSet", "kv"]["spec"]["template"]["spec"]["containers"]
-        assert environment_of(node).get("RAFTKV_TRUSTED_NETWORKS") == trusted
+        assert environment_of(node).get("RAFTKV_TRUSTED_NETWORKS") == "*"
         assert environment_of(node)["RAFTKV_CLIENT_CERTS"] == "required"
+
+
+@needs_helm
+@pytest.mark.parametrize(
+    "image", ["raftkv:1.10.0", "registry:5000/raftkv:v1.10.0-slim", f"raftkv:0.1.0@sha256:{'a' * 64}"]
+)
+def test_image_of_a_release_before_2_0_0_is_refused(image, tmp_path):
+    refused = helm("template", "kv", CHART, image=image)
+    assert refused.returncode == 1
+    assert "name an image of raftkv 2.0.0 or later" in refused.stderr
+    done = run_main(main, tmp_path / "cluster", *HOSTS, "--for", "kubernetes", "--image", image)
+    assert done.status == 2
+    assert b"give --image with raftkv 2.0.0 or later" in done.errors
+    assert not (tmp_path / "cluster").exists()
 
 
 @needs_helm

@@ -62,6 +62,10 @@ priorityClassName: {{ quote . }}
 {{- end }}
 
 {{- define "raftkv.container" -}}
+{{- /* Only an image named raftkv is known to be numbered like raftkv. */ -}}
+{{- if regexMatch `^([^@]*/)?raftkv:v?[01]\.\d+\.\d+[\w.-]*(@.+)?$` (toString .Values.image) }}
+  {{- fail (printf "image: %s is too old for this chart; name an image of raftkv 2.0.0 or later" .Values.image) }}
+{{- end -}}
 image: {{ required "set image to your registry's name of raftkv's image" .Values.image | quote }}
 securityContext:
   allowPrivilegeEscalation: false
@@ -117,8 +121,8 @@ securityContext:
     {{- fail (printf "settings.%s: the chart decides this setting; remove it" $key) }}
   {{- end }}
 {{- end }}
-{{- /* Pods may have any address. A node before 2.0.0 refuses this setting. */}}
-{{- $defaults := ternary (dict) (dict "TRUSTED_NETWORKS" "*") (regexMatch `^[^@]*:v?[01]([._+-][^/:@]*)?(@.*)?$` .Values.image) }}
+{{- /* Pods may have any address. */}}
+{{- $defaults := dict "TRUSTED_NETWORKS" "*" }}
 {{- range $key, $value := merge $own (.Values.settings | default dict) $defaults }}
 - { name: RAFTKV_{{ $key }}, value: {{ replace "$" "$$" $value | quote }} }
 {{- end }}

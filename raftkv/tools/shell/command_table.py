@@ -630,7 +630,7 @@ _WITHOUT_COMMAND: Final = {
 
 def find(name: str) -> Command | None:
     name = name.upper()
-    if name == "MEMBERS":  # the scripts in a folder of 1.10.0, and on its machines, use this name
+    if name == "MEMBERS":  # the scripts that 2.0.0 has installed on the machines use this name
         return _MEMBER_ACTIONS["LIST"]
     return COMMANDS.get(_OTHER_NAMES.get(name, name))
 

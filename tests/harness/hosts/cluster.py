@@ -103,7 +103,7 @@ class Cluster:
 
     def wait_for_voters(self, *ids):
         def voters():
-            members = json.loads(self.call("--json MEMBERS"))["value"]
+            members = json.loads(self.call("--json MEMBER LIST"))["value"]
             return {member["id"] for member in members if not member["is_learner"] and not member["is_wiped"]}
 
         wait_until(lambda: voters() == {*ids}, f"the voters are {ids}", 180)

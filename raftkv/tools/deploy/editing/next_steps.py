@@ -197,8 +197,7 @@ class Report:
         yield from self._limits_of_revocation()
 
     def _limits_of_revocation(self) -> Iterator[str]:
-        yield "A node that was started from a folder of raftkv 1.3.0 needs one restart to read the lists, and a TLS_CRL"
-        yield "or PEER_TLS_CRL of your own overrides them. This names each member that lacks them:"
+        yield "A TLS_CRL or PEER_TLS_CRL of your own overrides the lists. This names each member that lacks them:"
         yield f"  raftkv doctor {self._profile}"
         if self._cluster.has_unknown_serials:
             yield "Warning: raftkv 1.3.0 has recorded no serial numbers, so certificates that its --renew has replaced"

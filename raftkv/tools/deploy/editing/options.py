@@ -13,8 +13,10 @@ from typing import Final
 
 from raftkv.client.access.layout import ADMIN, APPS
 from raftkv.common.protocol.addresses import canonical, is_loopback
+from raftkv.common.protocol.versions import OLDEST_PEER_RELEASE, is_too_old
 from raftkv.tools.console.arguments import WrongUsage
 from raftkv.tools.deploy.folder import AT_ONCE, CA_STEPS, CLIENT_PORT, DAYS, Description, Machine
+from raftkv.tools.deploy.images import release_of
 from raftkv.tools.deploy.rendering.node_settings import limits_for
 
 DEFAULT_MEMORY: Final = 4 << 30
@@ -47,9 +49,12 @@ def plan(arguments: argparse.Namespace, before: Description | None) -> Descripti
     if arguments.remove:
         cluster = _without(cluster, arguments.remove)
     _check_addresses(cluster.members)
-    return replace(
-        cluster, memory_bytes=arguments.memory or cluster.memory_bytes, image=arguments.image or cluster.image
-    )
+    image = arguments.image or cluster.image
+    if cluster.form == "kubernetes" and is_too_old(release_of(image)):  # with Compose, `raftkv apply` refuses it
+        raise WrongUsage(
+            f"the image {image} is too old for these manifests: give --image with raftkv {OLDEST_PEER_RELEASE} or later"
+        )
+    return replace(cluster, memory_bytes=arguments.memory or cluster.memory_bytes, image=image)
 
 
 def _new(arguments: argparse.Namespace) -> Description:

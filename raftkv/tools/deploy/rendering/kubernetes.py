@@ -33,8 +33,6 @@ FROM_COMMON: Final = f" # from {COMMON}"
 _PORTS: Final = {"grpc": CLIENT_PORT, "members": CLIENT_PORT + 1, "monitoring": CLIENT_PORT + 2}
 _NODE_SECRET: Final = "kv-tls"
 _BACKUP_SECRET: Final = "kv-backup"
-_BEFORE_2: Final = re.compile(r"[^@]*:v?[01]([._+-][^/:@]*)?(@.*)?")
-"""An image whose tag is a version before 2.0.0. Its nodes refuse TRUSTED_NETWORKS. The chart has the same pattern."""
 
 
 def peer_hosts(cluster: Description) -> list[str]:
@@ -168,9 +166,8 @@ def _as_node(cluster: Description, pod: Any, common: Mapping[str, str]) -> Any:
         "CLIENT_LISTEN": f":{_PORTS['grpc']}",
         "MONITORING_LISTEN": f":{_PORTS['monitoring']}",
         **common_settings(cluster.memory_bytes),
+        "TRUSTED_NETWORKS": "*",  # pods may have any address, and only the cluster's network reaches them
     }
-    if not _BEFORE_2.fullmatch(cluster.image):
-        settings["TRUSTED_NETWORKS"] = "*"  # pods may have any address, and only the cluster's network reaches them
     variables = {f"RAFTKV_{key}": value for key, value in settings.items()}
     variables.update(sorted(common.items()))  # sorted, since another order would restart the pods
     container = _adapt(cluster, pod, _NODE_SECRET, variables)

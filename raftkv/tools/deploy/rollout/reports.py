@@ -1,7 +1,6 @@
 """Compares what scripts/agent.sh reports of a machine with that machine's folder. It does no I/O."""
 
 import difflib
-import re
 from base64 import b64decode
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -13,6 +12,7 @@ import yaml
 from raftkv.common.protocol.versions import version_key
 from raftkv.tools.deploy.editing.history import NODE_SETTINGS, SETTINGS
 from raftkv.tools.deploy.folder import Machine
+from raftkv.tools.deploy.images import VERSIONED_IMAGE, release_of
 from raftkv.tools.deploy.planning.observed import MachineState
 from raftkv.tools.deploy.rendering.variables import PEER_LISTS, effective_lines, text_of
 from raftkv.tools.deploy.rollout.environments import Target
@@ -25,7 +25,6 @@ INSTALLED_FILES: Final = (
     *(f"{name}.{kind}" for name in ("server", "peer", "backup/client") for kind in ("pem", "key")),
     *("raftkv-machine", "ask_cluster.py"),
 )
-_VERSIONED_IMAGE: Final = re.compile(r"(?P<name>[^@]+):v?(?P<version>\d+\.\d+\.\d+[\w.-]*)(@.+)?")
 
 
 def facts_in(output: str) -> Facts:
@@ -51,19 +50,13 @@ def image_warnings(installed: Files, files: Files) -> Iterator[str]:
 
     This compares only the tags, because a machine may not have pulled the new image when the plan is shown.
     """
-    old, new = map(_versioned_image, (installed, files))
+    old, new = (VERSIONED_IMAGE.fullmatch(_image_in(each)) for each in (installed, files))
     if old and new and old["name"] == new["name"] and version_key(new["version"]) < version_key(old["version"]):
         yield f"gets a downgrade from the image {old[0]} to {new[0]}"
 
 
-def _versioned_image(files: Files) -> re.Match[str] | None:
-    return _VERSIONED_IMAGE.fullmatch(str(node_service(files.get("compose.yaml", b"")).get("image")))
-
-
-def _version_of_image(files: Files) -> str:
-    """Return the version in the image's tag. Only an image named raftkv is known to be numbered like raftkv."""
-    image = _versioned_image(files)
-    return image["version"] if image and image["name"].rpartition("/")[2] == "raftkv" else ""
+def _image_in(files: Files) -> str:
+    return str(node_service(files.get("compose.yaml", b"")).get("image"))
 
 
 def compare(
@@ -105,7 +98,7 @@ def compare(
         why_broken=facts.get("broken", ""),
         is_repair=bool(target and target.is_repair),
         version=target.version if target else facts.get("version", ""),
-        image_version=_version_of_image(files),
+        image_version=release_of(_image_in(files)),
     )
 
 

@@ -171,12 +171,13 @@ find_state_version() {
         run_on_data dump | awk '$3 == "STATE-VERSION" { version = $4 } END { print version }'
 }
 
-# The last member's first response as 2.0.0 raises the version of the state machine, even if its restart then fails.
+# After an upgrade from 1.x with all members stopped, the first leader raises the version of the state machine, even
+# if this node's restart then fails.
 check_can_go_back() {
     case $former_version in 1.*) ;; *) return 0 ;; esac
     [ "$(find_state_version 2>/dev/null)" -gt 10 ] 2>/dev/null || return 0
-    fail "$name keeps its new version and settings: all members have been upgraded, so raftkv $former_version cannot" \
-        "read the cluster's log any more. Fix the cause that \`raftkv-machine logs\` shows, and repeat this command"
+    fail "$name keeps its new version and settings, since raftkv $former_version cannot read" \
+        "the cluster's log any more. Fix the cause that \`raftkv-machine logs\` shows, and repeat this command"
 }
 
 # The certificates stay: the former ones may have expired, or lack a revocation.

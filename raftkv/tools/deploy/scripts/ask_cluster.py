@@ -57,7 +57,7 @@ def restart_risk(member: int, voters: Set[int], voting: Set[int]) -> RestartRisk
 
 
 def survey(own_id: int, statuses: Sequence[Row], members: Sequence[Row]) -> Survey:
-    """Summarize the responses to STATUS and MEMBERS. If `members` is empty, all members count as voters."""
+    """Summarize the responses to STATUS and MEMBER LIST. If `members` is empty, all members count as voters."""
     leader = next((row for row in statuses if row["serving"]), None)
     own = next((row for row in statuses if row["id"] == own_id), None)
     voters = {row["id"] for row in members or statuses if not row.get("is_learner")}
@@ -79,12 +79,12 @@ def _votes(status: Row) -> bool:
     return bool(status["leader_id"] or is_seen) and not status["lacks_vote"]
 
 
-def _ask(command: str) -> list[Row]:
+def _ask(*command: str) -> list[Row]:
     """Run a command of the client, and return its rows, or an empty list if it fails.
 
     The RAFTKV_ variables are removed, since the client would take the node's settings for its own.
     """
-    words = [sys.executable, "-m", "raftkv", "--profile", PROFILE, "--json", "--timeout", str(TIMEOUT_S), command]
+    words = [sys.executable, "-m", "raftkv", "--profile", PROFILE, "--json", "--timeout", str(TIMEOUT_S), *command]
     environment = {name: value for name, value in os.environ.items() if not name.startswith("RAFTKV_")}
     try:
         done = subprocess.run(words, env=environment, stdout=subprocess.PIPE, timeout=5 * TIMEOUT_S, check=False)
@@ -123,7 +123,7 @@ def main(verb: str, own_id: str = "") -> None:
         print(max((row.get("state_version", 0) for row in _ask("STATUS")), default=0))
     else:
         statuses = _ask("STATUS")
-        print(survey(int(own_id), statuses, _ask("MEMBERS") if any(row["serving"] for row in statuses) else []))
+        print(survey(int(own_id), statuses, _ask("MEMBER", "LIST") if any(row["serving"] for row in statuses) else []))
 
 
 if __name__ == "__main__":

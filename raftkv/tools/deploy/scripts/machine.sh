@@ -132,7 +132,7 @@ require_stopped() {
 do_set_addresses() {
     require_stopped
     run_on_data set-addresses "$@" >"$work/report"
-    sed "s|python.* set-addresses DIRECTORY|raftkv-machine set-addresses|; s|^  raftkv-node .*|  its new install.sh|" \
+    sed "s|raftkv set-addresses DIRECTORY|raftkv-machine set-addresses|; s|^  raftkv-node .*|  its new install.sh|" \
         "$work/report"
 }
 

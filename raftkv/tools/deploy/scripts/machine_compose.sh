@@ -146,9 +146,9 @@ run_recover() {
 }
 
 run_on_data() {
-    admin_command=$1
+    data_command=$1
     shift
-    compose run --rm --no-deps -T --entrypoint python3 node -m raftkv.admin "$admin_command" /data "$@"
+    compose run --rm --no-deps -T --entrypoint raftkv node "$data_command" /data "$@"
 }
 
 advice_on_program() {

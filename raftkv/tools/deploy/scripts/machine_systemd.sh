@@ -218,12 +218,12 @@ run_recover() {
         "+${command%raftkv-node*}raftkv recover${command##*raftkv-node}" ${backup:+"--backup=$backup"} "$@"
 }
 
-# run_on_data COMMAND [ARGUMENT...]: a command of raftkv.admin, for the node's data directory.
+# run_on_data COMMAND [ARGUMENT...]: `raftkv dump` or `raftkv set-addresses`, for the node's data directory.
 run_on_data() {
-    admin_command=$1
+    data_command=$1
     shift
     run_unit "$unit_folder/raftkv.service" TimeoutStartSec=infinity "$(node_python)" \
-        -m raftkv.admin "$admin_command" "$(data_folder)" "$@"
+        -m raftkv "$data_command" "$(data_folder)" "$@"
 }
 
 # Prints the Pythons that a service can run, in the order of preference: the node's own, the system's, then the newest.

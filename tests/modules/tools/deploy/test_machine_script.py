@@ -2,14 +2,17 @@
 
 import io
 import json
+import shlex
 import socket
 import subprocess
+import sys
 
 import pytest
 
 from raftkv.client.administration import ClusterMember, NodeStatus
 from raftkv.client.failures import CONNECTION_REFUSED
 from raftkv.common.protocol import node_status
+from raftkv.core.storage import Storage
 from raftkv.server.peers.bootstrap.drivers import joining
 from raftkv.server.peers.bootstrap.types import CannotJoin
 from raftkv.tools.daemon.main import NodeProgram, _refusal, _ReplayProgress
@@ -77,6 +80,17 @@ def run(tmp_path):
         return done.returncode, done.stdout + done.stderr
 
     return run_script
+
+
+def test_set_addresses_names_the_commands_of_the_machines(run, tmp_path):
+    Storage(tmp_path / "data", member_id=1, members={1: "a:1", 2: "b:1"}).close()
+    on_data = f'{shlex.quote(sys.executable)} -m raftkv "$1" data "$2" "$3"'
+    status, said = run(
+        "set-addresses c:1 d:1", changes=f"node_state() {{ echo stopped; }}; run_on_data() {{ {on_data}; }}"
+    )
+    assert status == 0, said
+    assert "  raftkv-machine set-addresses " in said
+    assert "DIRECTORY" not in said
 
 
 @pytest.mark.parametrize("cluster", ["fL-", "Lfc", "fLw", "fL-l", "fLf-", "fLf--"])

@@ -152,7 +152,7 @@ def test_one_machine_moves_under_load_and_then_all_at_once(cluster):
     for node in cluster.nodes:
         node.kill()
         addresses = re.search("set-addresses (.*)", printed)[1].split()
-        command = [sys.executable, "-m", "raftkv.admin", "set-addresses", node.data_dir, *addresses]
+        command = [sys.executable, "-m", "raftkv", "set-addresses", node.data_dir, *addresses]
         subprocess.run(command, env=plain_environment(), check=True, capture_output=True)
     cluster.install()
     cluster.start()
