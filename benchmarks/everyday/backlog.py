@@ -1,6 +1,5 @@
 """Workers that process a backlog of jobs. On both systems, one request acknowledges a job and takes the next."""
 
-import inspect
 import math
 import time
 from typing import Any, Final
@@ -69,15 +68,7 @@ class RaftkvWorker(Worker):
             repeated += job.attempts > 1  # its acknowledgement has failed
             self._count_job()
 
-        # --package may name an earlier release.
-        if hasattr(self._queue, "work") and "prefetch" in inspect.signature(self._queue.work).parameters:
-            self._queue.work(handle, stop=self, prefetch=self._prefetch)
-        elif hasattr(self._queue, "work"):
-            self._queue.work(handle, stop=self)
-        else:
-            while not self.is_set():
-                with self._queue.take() as job:
-                    handle(job)
+        self._queue.work(handle, stop=self, prefetch=self._prefetch)
         return repeated
 
 

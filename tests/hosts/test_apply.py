@@ -124,9 +124,9 @@ def test_only_machine_is_replaced(cluster):
 
 
 def are_new(cluster):
-    """By the environment of each running node, since this tree may still have the number of the last release."""
+    """Whether the environment of each running node has this version."""
     pairs = zip(cluster.hosts, cluster.processes(), strict=True)
-    return {host.succeeds(f"$(cut -d '' -f 1 /proc/{id}/cmdline) -m raftkv.tools.deploy.apply") for host, id in pairs}
+    return {__version__ in host.run(f"$(cut -d '' -f 1 /proc/{id}/cmdline) -m raftkv --version") for host, id in pairs}
 
 
 @only_systemd
@@ -142,7 +142,7 @@ def test_upgrade_is_interrupted_at_each_step(cluster):
 
 
 @only_systemd
-def test_steps_of_the_manual_upgrade_the_last_release_and_refuse_the_way_back(cluster):
+def test_steps_of_the_manual_upgrade_the_last_release_and_go_back(cluster):
     cluster.set_up(program=release(LAST_RELEASE))
     gather_wheels(cluster, this_tree())
     with Writer(cluster.network):
@@ -150,11 +150,15 @@ def test_steps_of_the_manual_upgrade_the_last_release_and_refuse_the_way_back(cl
         follow(cluster, commands("upgrading.md", "Upgrade member by member"))
         assert are_new(cluster) == {True}
         processes = cluster.processes()
-        assert "2.0.0" in apply(cluster, f"--package {release(LAST_RELEASE).wheel}", status=1)
+        assert "1.10.0" in apply(cluster, f"--package {release(RELEASES['1.10.0']).wheel}", status=1)
         assert cluster.processes() == processes
+        cluster.admin.run("rm -rf wheels")
+        gather_wheels(cluster, release(LAST_RELEASE))
+        assert "(downgrade)" in apply(cluster, "--package wheels")
+        assert are_new(cluster) == {False}
 
 
-def test_only_node_keeps_the_new_release_once_it_has_recorded_the_version(cluster):
+def test_only_node_returns_to_the_last_release_after_a_failed_restart(cluster):
     if cluster.form == "systemd":
         cluster.set_up(size=1, program=release(LAST_RELEASE))
         gather_wheels(cluster, this_tree())
@@ -168,23 +172,21 @@ def test_only_node_keeps_the_new_release_once_it_has_recorded_the_version(cluste
     set_common(cluster, PORT_OF_SSH)  # the new release does not get as far as leading
     assert "was rolled back" in apply(cluster, options, status=1)
     set_common(cluster, "RAFTKV_CLIENT_LISTEN=:2397")  # it leads, but nobody can ask it
-    assert "keeps its new version" in apply(cluster, options, status=1)
+    assert "was rolled back" in apply(cluster, options, status=1)
+    assert cluster.call("GET before").strip() == "kept"
     set_common(cluster)
-    assert "run the machine's install.sh" in apply(cluster, options, status=1)
-    cluster.admin.run("raftkv setup cluster")
-    cluster.install()
-    cluster[1].run("raftkv-machine restart")
+    apply(cluster, options)
     assert cluster.call("GET before").strip() == "kept"
 
 
 @only_systemd
 def test_older_cluster_is_upgraded_only_with_all_members_stopped(cluster):
-    cluster.set_up(program=release(RELEASES["1.9.0"]))
+    cluster.set_up(program=release(RELEASES["1.10.0"]))
     cluster.call("SET before kept")
     gather_wheels(cluster, this_tree())
     cluster.admin.use(None)
     processes = cluster.processes()
-    assert "runs raftkv 1.9.0" in apply(cluster, "--package wheels", status=1)
+    assert "runs raftkv 1.10.0" in apply(cluster, "--package wheels", status=1)
     assert cluster.processes() == processes
     cluster[1].run("raftkv-machine backup")
     for host in cluster.hosts:
@@ -194,7 +196,7 @@ def test_older_cluster_is_upgraded_only_with_all_members_stopped(cluster):
 
 
 @only_systemd
-def test_tools_of_the_last_release_upgrade_to_this_one_but_do_not_go_back(cluster):
+def test_tools_of_the_last_release_upgrade_to_this_one(cluster):
     cluster.set_up(program=release(LAST_RELEASE))
     with Writer(cluster.network):
         cluster.admin.run("rm -rf wheels")
@@ -204,13 +206,6 @@ def test_tools_of_the_last_release_upgrade_to_this_one_but_do_not_go_back(cluste
         assert "nothing to do" in apply(cluster, "--package wheels")
         report = cluster.admin.attempt("raftkv doctor --profile cluster/admin").stdout  # a busy disk may be slow
         assert re.search(rf"3 of 3 members respond, member \d leads, version {__version__}\b(?! and)", report)
-
-        cluster.admin.use(None)  # the tools of the last release do not know what it cannot read
-        cluster.admin.run("raftkv setup cluster; rm -rf wheels")
-        gather_wheels(cluster, release(LAST_RELEASE))
-        processes = cluster.processes()
-        assert "cannot go back to raftkv 1.10.0" in apply(cluster, "--package wheels", status=1)
-        assert cluster.processes() == processes
 
 
 @only_systemd

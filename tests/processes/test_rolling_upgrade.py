@@ -15,13 +15,14 @@ from tests.support.long_tests import merge_test, slow_test
 from tests.support.processes import Cluster, Node, free_addresses, run, unexpected_in, wait_until
 from tests.support.programs import run_main
 from tests.support.releases import FIRST_RELEASES, LAST_RELEASE, RELEASES, program_of
-from tests.support.rolling import has_caught_up
+from tests.support.rolling import has_caught_up, takes_over
+from tests.support.settings import STEADY
 
 pytestmark = [slow_test, pytest.mark.builtin_transport]  # the releases have no other
 
 
 OLDER = {commit: commit for commit in FIRST_RELEASES} | {
-    name: RELEASES[name] for name in ("0.1.0", "1.0.0", "1.1.0", "1.2.0", "1.9.0")
+    name: RELEASES[name] for name in ("0.1.0", "1.0.0", "1.1.0", "1.2.0", "1.10.0")
 }
 
 
@@ -92,9 +93,9 @@ def test_released_cluster_is_upgraded_node_by_node_under_load(tmp_path):
                     node.start()
                     wait_until(lambda node=node: has_caught_up(cluster, node), f"{node} has caught up", 30.0)
                     wait_until(lambda count=count: load.acknowledged > count + 10 or load.error, "writes go on")
-                wait_until(lambda: cluster.leader().status(60).state_version == STATE_VERSION, "the version has risen")
+                wait_until(lambda: cluster.leader().status(60).state_version == STATE_VERSION, "the version is known")
                 count = load.acknowledged
-                wait_until(lambda: load.acknowledged > count + 10 or load.error, "keys get deadlines")
+                wait_until(lambda: load.acknowledged > count + 10 or load.error, "writes go on")
             assert load.error is None
             wait_until(lambda: not client.keys("short/"), "the keys of both versions have ended")
             assert (client.entry("before").lease, client.queue("mails").stats().delayed) == (lease, 1)
@@ -133,8 +134,6 @@ def test_older_cluster_is_upgraded_with_all_members_stopped_and_serves_with_a_ma
 
         cluster[3].start()
         wait_until(lambda: cluster[1].status(60).state_version == STATE_VERSION, "the version has risen", 60)
-        if older_release == "1.9.0":
-            return  # it has the same formats
         cluster[1].stop()
         cluster.program = older
         cluster[1].start(wait=False)
@@ -169,6 +168,44 @@ def test_upgraded_node_refuses_an_older_leader_and_says_how_to_upgrade(older, tm
         cluster.wait_caught_up()
 
 
+def test_cluster_that_has_left_a_member_on_1_10_0_raises_its_version_and_takes_that_member_back(tmp_path):
+    """A leader of 2.0.0 keeps version 10 for such a member, and this version's leader does not."""
+    oldest, last = ([str(program_of(RELEASES[each], tmp_path / each))] for each in ("1.10.0", "2.0.0"))
+    with Cluster(tmp_path / "cluster", 3, STEADY, is_forked=True) as cluster, cluster.client(timeout=60) as client:
+
+        def restart(node, program):
+            node.stop()
+            cluster.program = program
+            node.start()
+
+        now, cluster.program = cluster.program, oldest
+        cluster.start()
+        say(oldest, cluster, "INCR n")
+        cluster.wait_caught_up(60)
+        cluster[3].stop()
+        restart(cluster[1], last)
+        restart(cluster[2], last)
+        assert client.incr("n") == 2
+        assert cluster.leader(60).status(60).state_version == 10
+        with pytest.raises(NotApplied, match="earlier release"):
+            client.queue("jobs").pause()
+
+        restart(cluster[1], now)
+        wait_until(lambda: takes_over(cluster[1], client), "the upgraded member leads", 60)
+        wait_until(lambda: cluster[1].status(60).state_version == 11, "the version has risen", 60)
+        client.queue("jobs").pause()
+        cluster.program = oldest
+        cluster[3].start()
+        wait_until(lambda: f"node 3 at {cluster[3].address} {TOO_OLD}" in cluster[1].log, "the leader says so", 60)
+        assert client.incr("n") == 3
+
+        restart(cluster[3], now)
+        cluster.wait_caught_up(60)
+        restart(cluster[1], last)
+        assert client.incr("n") == 4
+        cluster.wait_caught_up(60)
+
+
 @pytest.fixture(params=["plain", "TLS"])
 def unstarted_cluster(request, tmp_path):
     with Cluster(tmp_path / "cluster", 3, is_forked=True) as cluster:
@@ -180,7 +217,7 @@ def unstarted_cluster(request, tmp_path):
         yield cluster
 
 
-@pytest.mark.parametrize("release", ["1.2.0", "1.9.0"])
+@pytest.mark.parametrize("release", ["1.2.0", "1.10.0"])
 def test_rolling_upgrade_from_a_refused_release_keeps_all_writes_and_can_be_finished(
     unstarted_cluster, release, tmp_path
 ):
@@ -216,7 +253,7 @@ def test_rolling_upgrade_from_a_refused_release_keeps_all_writes_and_can_be_fini
         assert not any(unexpected_in(node.whole_log) for node in cluster.nodes)
 
 
-@pytest.mark.parametrize("older_release", ["0.1.0", "1.0.0", "1.1.0", "1.2.0"], indirect=True)
+@pytest.mark.parametrize("older_release", ["0.1.0", "1.0.0", "1.1.0", "1.2.0", "1.10.0"], indirect=True)
 def test_older_node_cannot_join_and_the_leader_says_how_to_upgrade(older, tmp_path):
     with Cluster(tmp_path, 1, is_forked=True) as cluster, cluster.client() as client:
         cluster.start()

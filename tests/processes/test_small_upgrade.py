@@ -1,5 +1,5 @@
 """Small machines are upgraded from the last release member by member while a client writes, after a first attempt
-that is taken back before the last member."""
+that is taken back."""
 
 import itertools
 from contextlib import contextmanager
@@ -67,12 +67,7 @@ def test_a_full_store_in_containers_of_256_mib(cluster, programs):
         stored, refusal = write_pages(client, 5000, keys=5000)
         assert "memory" in str(refusal)
         limit = limit_of(cluster)
-        last = cluster.nodes[-1]
-        command = last.command()
-        last.command = lambda: command
-        for attempt, program in enumerate((new, old, new)):
-            if attempt == 2:
-                del last.command
+        for program in new, old, new:
             roll(cluster, client, program, stored - 100)  # the last ones may have been refused
             assert limit_of(cluster) == limit
         machines.check()

@@ -32,8 +32,7 @@ def samples(address):
         elif isinstance(kind, type) and issubclass(kind, raftkv.Error):
             yield kind(7 if kind is raftkv.Compacted else "message")
     for failure in FailureKind:
-        if failure.name != "OUTDATED_MEMBER":  # only from nodes of earlier releases
-            yield received_error(raftkv.NotApplied, "FAILED_PRECONDITION", failure.value[0], "nothing was done")
+        yield received_error(raftkv.NotApplied, "FAILED_PRECONDITION", failure.value[0], "nothing was done")
     yield from (Refused("message"), StoreFull("message"))
     yield from (raft_pb2.LogEntry(term=7), raft_pb2.QueuesResponse.Queue(waiting=7))
     with raftkv.Client(address, timeout=60) as client:

@@ -7,7 +7,9 @@ import pytest
 
 from tests.support.releases import LAST_RELEASE, ROOT, program_of, sources_of
 
-HARMLESS = {}
+HARMLESS = {
+    "common/protocol/versions.py: OLDEST_PEER_VERSION": "only decides which version a leader proposes without reports",
+}
 """The constants that differ from the last release's, each with the reason why no result and no replicated state depends
 on that, such as `"core/state/sorting.py: PIECE": "only divides the work"`. Empty it when `LAST_RELEASE` changes."""
 

@@ -3,13 +3,12 @@
 import os
 import shutil
 import sys
-from functools import partial
 from pathlib import Path
 
 import grpc
 import pytest
 
-from raftkv import Client, Error, NotApplied, Put
+from raftkv import Client, Error
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.etcd_calls import Calls, Watching
 from tests.support.long_tests import slow_test, slow_variants
@@ -34,8 +33,6 @@ def release(tmp_path_factory):
 def start_mixed(cluster, release):
     command = cluster[OLD].command()
     cluster[OLD].command = lambda: [command[0], str(release), *command[2:]]
-    cluster.start([cluster[OLD], cluster[NEW]])  # two new nodes could found a cluster that the old one can't join
-    cluster.leader(60)
     cluster.start()
     with cluster.client(60) as client:
         client.put("k", "")  # waits until the history has begun
@@ -72,35 +69,69 @@ def test_library_works_with_a_leader_of_the_other_version(cluster, client, relea
 
 @slow_variants
 @pytest.mark.parametrize("leader", [NEW])
-@pytest.mark.parametrize("older", ["1.9.0", "1.2.0", "1.1.0", "0.1.0"])
+@pytest.mark.parametrize("older", ["1.10.0", "1.2.0"])
 def test_library_of_an_older_release_works(cluster, client, leader, older, tmp_path):
     use_library(program_of(RELEASES[older], tmp_path).parent, cluster, f"library-{older}")
 
 
+@slow_variants
+@pytest.mark.parametrize("leader", [NEW])
+@pytest.mark.parametrize(("older", "ttl"), [("1.10.0", 10**10), ("1.1.0", 60), ("0.1.0", 60)])
+def test_older_library_is_told_to_upgrade_if_it_needs_a_removed_call(cluster, client, leader, older, ttl, tmp_path):
+    environment = {**os.environ, "PYTHONPATH": str(program_of(RELEASES[older], tmp_path).parent)}
+    program = f"import raftkv\nwith raftkv.Client({cluster.addresses}, 60).lease({ttl}): pass"
+    error = run([sys.executable, "-c", program], tmp_path, 120, env=environment).stderr.splitlines()[-1]
+    assert "NotApplied" in error
+    assert "upgrade the client if it is older" in error
+
+
+@slow_variants
+@pytest.mark.parametrize("leader", [NEW])
+def test_backup_with_1_10_0_fails_and_leaves_no_file(cluster, client, leader, tmp_path):
+    program = program_of(RELEASES["1.10.0"], tmp_path / "older").with_name("client.py")
+    done = run([sys.executable, str(program), *cluster.addresses, "BACKUP", "backup"], tmp_path, 120)
+    assert done.status == 1
+    assert "written by another version" in done.stdout
+    assert [path.name for path in tmp_path.iterdir()] == ["older"]
+
+
 @slow_test
-def test_round_of_heartbeats_serves_reads_that_need_an_old_voter(release, tmp_path):
+@LEADERS
+def test_member_of_the_other_version_confirms_reads(release, tmp_path, leader, follower):
     with Cluster(tmp_path / "cluster", 3, {**SETTINGS, "LEASES": "off"}, is_forked=True) as cluster:
         start_mixed(cluster, release)
         client = cluster.client(60)
         cluster.wait_caught_up(60)
-        assert client.transfer_leadership(NEW) == NEW
-        read_until_connected(client, [cluster[3]])
-        cluster[3].pause()  # now each read needs the old member, and so a round of heartbeats
+        assert client.transfer_leadership(leader) == leader
+        cluster[3].pause()
+        read_until_connected(client, [cluster[follower]])
         assert [client.get("k") for _ in range(50)] == [b""] * 50
         cluster[3].resume()
         assert not any(unexpected_in(node.whole_log) for node in cluster.nodes)
 
 
+@LEADERS
+def test_doctor_of_each_version_finds_no_difference_in_the_settings(cluster, client, release, leader, follower):
+    program = (ROOT if leader == OLD else release.parent) / "client.py"
+    report = run([sys.executable, str(program), *cluster.addresses, "--json", "DOCTOR"], cluster.directory, 120).stdout
+    assert "the versions differ" in report
+    assert " differs: " not in report
+    assert "go back" not in report
+
+
 @pytest.mark.parametrize("leader", [OLD, NEW])
-def test_order_and_pause_are_refused_until_all_members_have_them(client):
+def test_order_and_pause_work_in_a_mixed_cluster(client):
     queue = client.queue("ordered")
-    in_transaction = partial(client.transaction, then=[Put("ordered/key", ""), queue.putting(1, ordering_key="anna")])
-    for call in queue.pause, partial(queue.put, 1, ordering_key="anna"), in_transaction:
-        with pytest.raises(NotApplied, match="earlier release"):
-            call()
-    assert not client.keys("ordered/")
-    queue.put(1)
-    assert client.transaction(then=queue.take().acking())
+    for value in 1, 2:
+        queue.put(value, ordering_key="anna")
+    queue.pause()
+    assert queue.take(0) is None
+    queue.resume()
+    for value in 1, 2:
+        job = queue.take()
+        assert job.value == value
+        assert queue.take(0) is None
+        assert client.transaction(then=job.acking())
     assert not client.keys("ordered/")
 
 

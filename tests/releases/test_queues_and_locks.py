@@ -1,12 +1,10 @@
 """Queues, locks and times to live go on: from the data of 1.0.0, and through an upgrade from the last release."""
 
-import os
 import sys
 
 import pytest
 
 from raftkv import QueueStats
-from raftkv.common.protocol.versions import STATE_VERSION
 from tests.modules.core.storage.test_released_data import SAMPLES, unpack
 from tests.releases.workers import Workers
 from tests.support.long_tests import merge_test, slow_test
@@ -38,23 +36,6 @@ def test_stored_jobs_keep_their_order_attempts_and_delays(tmp_path):
             assert queue.take(30).value == "tomorrow"
 
 
-OLD_WORKER = """
-import sys, raftkv
-print(raftkv.__version__)
-with raftkv.Client(sys.argv[1:], 60) as client:
-    queue = client.queue("ordered", max_attempts=1)
-    assert queue.take(timeout=0) is None
-    client.delete("ordered/.taken/.jobs/paused")
-    assert queue.cancel("d")
-    queue.take().release()
-    assert queue.retry("c")
-    while job := queue.take(timeout=0):
-        with job:
-            assert queue.take(timeout=0) is None
-            print(job.value)
-"""
-
-
 def test_workers_of_both_releases_share_everything_during_a_rolling_upgrade(tmp_path):
     released = program_of(LAST_RELEASE, tmp_path / "released")
     sources = {"old-1": released.parent, "old-2": released.parent, "new-1": ROOT, "new-2": ROOT}
@@ -69,21 +50,5 @@ def test_workers_of_both_releases_share_everything_during_a_rolling_upgrade(tmp_
             assert node.stop().status == 0
             node.start()
             wait_until(lambda node=node: has_caught_up(cluster, node), f"{node} has caught up", 60)
-        wait_until(lambda: cluster.leader().status(60).state_version >= STATE_VERSION, "the version is raised", 60)
         workers.wait_for_progress()
         workers.stop_and_check()
-
-        client = cluster.client(60)
-        queue = client.queue("ordered")
-        client.transaction(then=[queue.putting(id, id=id, ordering_key="anna") for id in "dcba"])
-        queue.pause()
-        environment = {**os.environ, "PYTHONPATH": str(released.parent)}
-        old = run([sys.executable, "-c", OLD_WORKER, *cluster.addresses], tmp_path, 120, env=environment)
-        assert (old.stdout.split(), client.keys("ordered/")) == (["1.10.0", "b", "a", "c"], []), old.stderr
-
-        node = cluster.followers()[0]
-        cluster.wait_caught_up(60)
-        assert node.stop().status == 0
-        command = node.command()
-        refused = run([command[0], str(released), *command[1 + len(now) :]], cluster.directory, 120)
-        assert (refused.status != 0, "state machine 11" in refused.stdout + refused.stderr) == (True, True)

@@ -40,7 +40,7 @@ def use_library(source, cluster, code):
 
 
 @pytest.mark.parametrize("is_rolling", [True, False], ids=["by way of the last release", "all stopped"])
-@pytest.mark.parametrize("release", ["1.2.0", "1.9.0"])
+@pytest.mark.parametrize("release", ["1.2.0", "1.10.0"])
 def test_older_cluster_arrives_with_all_its_data(release, is_rolling, tmp_path):
     older = program_of(RELEASES[release], tmp_path / "older").parent
     with SecuredCluster(tmp_path / "cluster", settings={"BCRYPT_COST": 4}) as cluster:
@@ -52,7 +52,8 @@ def test_older_cluster_arrives_with_all_its_data(release, is_rolling, tmp_path):
 
         restarts = 0
         if is_rolling:
-            for source in program_of(LAST_RELEASE, tmp_path / "last").parent, ROOT:
+            stops = [commit for commit in (RELEASES["1.10.0"], LAST_RELEASE) if commit != RELEASES[release]]
+            for source in *(program_of(commit, tmp_path / commit).parent for commit in stops), ROOT:
                 for node in cluster.nodes:
                     node.stop()
                     node.source = source

@@ -77,7 +77,8 @@ class SecuredNode(StandaloneNode):
         return f"node {self.id} ready on " in self.output
 
     def command(self):
-        return [sys.executable, *self._cluster.program]
+        program = self._cluster.program if self.source == ROOT else [str(self.source / "raft_node.py")]
+        return [sys.executable, *program]
 
     def _spawn(self, stdout, stderr):
         self.data_dir.mkdir(0o700, parents=True, exist_ok=True)

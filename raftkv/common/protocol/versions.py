@@ -22,11 +22,12 @@ from typing import Final
 from raftkv.common.protocol.operations import OPERATIONS
 from raftkv.version import __version__
 
-OLDEST_PEER_RELEASE: Final = "1.10.0"
+OLDEST_PEER_RELEASE: Final = "2.0.0"
 """The oldest release that other members may run. Members of earlier ones are refused (peers/transport/old_peers.py).
 Their data directories still work."""
-OLDEST_PEER_VERSION: Final = 10
-"""The version of OLDEST_PEER_RELEASE. A leader records it at once if the log has a lower one."""
+OLDEST_PEER_VERSION: Final = 11
+"""The version of OLDEST_PEER_RELEASE, by which members recognize earlier releases. A leader records it at once if the
+log has a lower one."""
 OLDEST_VERSION: Final = 6
 QUEUES_VERSION: Final = 8
 DEADLINES_VERSION: Final = 9
@@ -37,6 +38,8 @@ ORDER_VERSION: Final = 11
 LOCK_KINDS_VERSION: Final = 11
 STATE_VERSION: Final = max(CORRECTIONS_VERSION, *(row.version for row in OPERATIONS.values()))
 """The latest version that this program can apply."""
+_FIRST_RELEASES: Final = {11: "2.0.0"}
+"""For each version from OLDEST_PEER_VERSION on, the first release that can apply it."""
 
 WAY_FORWARD: Final = f"upgrade all members to {OLDEST_PEER_RELEASE} first, or to {__version__} while all are stopped"
 TOO_OLD: Final = (
@@ -55,14 +58,17 @@ def version_key(version: str) -> tuple[tuple[int, ...], bool]:
 
 def is_too_old(release: str) -> bool:
     """Whether a release, such as "1.1.0", is older than OLDEST_PEER_RELEASE. False if it is empty."""
-    return () < _major_and_minor(release) < _major_and_minor(OLDEST_PEER_RELEASE)
+    return _is_before(release, OLDEST_PEER_RELEASE)
 
 
 def cannot_apply(release: str, state_version: int) -> bool:
     """Whether a release is known to lack this version of the state machine. False if `release` is empty."""
-    return state_version > OLDEST_PEER_VERSION and () < _major_and_minor(release) <= _major_and_minor(
-        OLDEST_PEER_RELEASE
-    )
+    needed = [first for version, first in _FIRST_RELEASES.items() if version <= state_version]
+    return any(_is_before(release, first) for first in needed)
+
+
+def _is_before(release: str, other: str) -> bool:
+    return () < _major_and_minor(release) < _major_and_minor(other)
 
 
 def _major_and_minor(release: str) -> tuple[int, ...]:

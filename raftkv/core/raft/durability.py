@@ -10,7 +10,6 @@ committed in this way: a leader knows them by `Member.unstored_index`, and a fol
 """
 
 from collections.abc import Iterable
-from dataclasses import replace
 from typing import Final
 
 from raftkv.core.raft.member import Follower, Leader, Member
@@ -83,17 +82,6 @@ def record_report(member: Member, leader: Leader, reply: AppendEntriesReply) -> 
 
 
 # ---- the follower ----------------------------------------------------------------------------------------------------
-
-
-def reply_without_directory(member: Member, request: AppendEntries, reply: AppendEntriesReply) -> AppendEntriesReply:
-    """Adapt the successful reply of a member that has lost its directory.
-
-    A leader of 1.10.0 ignores the report. So until the leader shows that it knows of a loss, the member acknowledges
-    only committed entries. It also claims to be busy, or that leader would take this for a stall, and step down."""
-    reply = replace(reply, has_lost_directory=True, has_resigned=True)
-    if request.durability:
-        return reply
-    return replace(reply, match_index=min(reply.match_index, member.log.committed_index), is_busy=True)
 
 
 def learn_of_durability(member: Member, follower: Follower, request: AppendEntries) -> None:

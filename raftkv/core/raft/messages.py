@@ -76,7 +76,7 @@ class AppendEntries(Envelope):
     stall: Stall = Stall.NONE
     """The stall that affects the recipient."""
     durability: Durability = Durability.FULL
-    """A leader of 1.10.0 always reports FULL."""
+    """What the leader knows of lost data directories (durability.py)."""
 
     def accepted(
         self,
@@ -149,7 +149,7 @@ class AppendEntriesReply(Envelope):
     """With `cannot_connect`: the other voters to which its new connections succeed, and whose own reach it."""
     has_lost_directory: bool = False
     """On success: whether the follower's data directory was deleted, so that `match_index` promises nothing
-    (durability.py). Followers of 1.10.0 never report this."""
+    (durability.py)."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -73,7 +73,7 @@ def handle_append_entries(member: Member, request: AppendEntries) -> None:
     if follower.new_connections.have_failed:
         reply = replace(reply, cannot_connect=True, reached=follower.new_connections.reached)
     if member.has_lost_directory:
-        reply = durability.reply_without_directory(member, request, reply)
+        reply = replace(reply, has_lost_directory=True, has_resigned=True)
     member.send(reply)
 
 

@@ -27,10 +27,6 @@ def describe_shared(config: NodeConfig) -> tuple[dict[str, str], dict[str, str]]
             others[name.upper()] = _describe(show_plain(value), comparison)
         elif value != field.default:
             numbers[name.upper()] = show_plain(value)
-    if not config.tls_ca and config.client_certs == "auto":
-        del others["CLIENT_CERTS"]  # it has no effect, and members of 1.10.0 report another default
-    if config.leases == "off":
-        numbers["LEASES"] = others.pop("LEASES")  # in 1.10.0 it is a switch, and only off is reported
     return numbers, others
 
 

@@ -8,6 +8,7 @@ from raftkv.common.protocol.shortages import EXPORT_ADVICE
 from raftkv.common.rpc import StatusCode
 from raftkv.common.rpc.errors import RpcError, no_effect
 from raftkv.core.raft.durability import NO_MAJORITY
+from raftkv.version import __version__
 
 
 def go_name(code: StatusCode) -> str:
@@ -88,7 +89,10 @@ UNHEALTHY: Final = RpcError(StatusCode.UNAVAILABLE, "etcdserver: unhealthy clust
 TOO_FEW_STARTED: Final = RpcError(
     StatusCode.UNKNOWN, "etcdserver: re-configuration failed due to not enough started members"
 )
-UNKNOWN_METHOD: Final = RpcError(StatusCode.UNIMPLEMENTED, "this version does not have the method")
+UNKNOWN_METHOD: Final = RpcError(
+    StatusCode.UNIMPLEMENTED,
+    f"raftkv {__version__} does not have the method: upgrade the client if it is older, and otherwise the nodes",
+)
 MALFORMED: Final = RpcError(StatusCode.INTERNAL, "the request cannot be decoded")
 INTERNAL: Final = RpcError(StatusCode.INTERNAL, "the request has failed for a reason that is a bug")
 AUTH_NOT_ENABLED: Final = RpcError(StatusCode.FAILED_PRECONDITION, "etcdserver: authentication is not enabled")

@@ -97,7 +97,7 @@ class ObservedMember(TypedDict):
     lease_duration: float
     """0: this member uses no lease, so a majority confirms each read."""
     lease_reason: str
-    """Why it uses a lease, or none. Members of 1.10.0 leave this out."""
+    """Why it uses a lease, or none."""
     lease_wait: float
     """How long this new leader still waits for the end of an earlier leader's lease before it commits and serves."""
     election: float | None

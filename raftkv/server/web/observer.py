@@ -15,7 +15,7 @@ from typing import Any, Final, Protocol, cast
 from urllib.parse import parse_qsl
 
 from raftkv.common.protocol.member_call import Done
-from raftkv.common.protocol.versions import TOO_OLD
+from raftkv.common.protocol.versions import TOO_OLD, is_too_old
 from raftkv.common.rpc import StatusCode
 from raftkv.common.rpc.errors import RpcError
 from raftkv.common.system import timed_waits
@@ -172,8 +172,8 @@ class Observer:
                 try:
                     if status.code is not StatusCode.OK:
                         self._fail(known, status.details or status.code.name)
-                    elif view := StatusReply.FromString(message).view:
-                        self._accept(known, json.loads(view), asked_at)
+                    elif (reply := StatusReply.FromString(message)).view and not is_too_old(reply.version):
+                        self._accept(known, json.loads(reply.view), asked_at)
                     else:
                         self._fail(known, TOO_OLD)
                 except Exception as error:  # the view may have any form, and must not stop the node that shows it

@@ -6,7 +6,7 @@ from typing import Final
 
 from raftkv.client.failures import AT_LIMIT, Cause
 from raftkv.common.protocol.founding import AWAITS_INIT, AWAITS_USERS
-from raftkv.common.protocol.versions import OLDEST_PEER_RELEASE, STATE_VERSION, cannot_apply
+from raftkv.common.protocol.versions import STATE_VERSION, cannot_apply
 from raftkv.common.system.shell import HOSTS_FILE
 from raftkv.tools.doctor.finding_table import NOTICE, WARNING
 from raftkv.tools.doctor.report import Finding, lease_wait_text, sentence
@@ -284,8 +284,8 @@ def check_versions(view: ExaminedCluster) -> Iterator[Finding]:
     if len(set(versions.values())) > 1:
         listed = ", ".join(f"member {id} has {version}" for id, version in versions.items())
         mend = "Finish the upgrade."
-        if any(cannot_apply(version, STATE_VERSION) for version in versions.values()):
-            mend += f" Once all members have been upgraded, none can go back to {OLDEST_PEER_RELEASE}."
+        if lacking := [version for version in versions.values() if cannot_apply(version, STATE_VERSION)]:
+            mend += f" Once all members have been upgraded, none can go back to {lacking[0]}."
         yield Finding.of("versions", f"the versions differ: {listed}", mend)
 
 
@@ -296,9 +296,6 @@ def check_settings(view: ExaminedCluster) -> Iterator[Finding]:
     examined = {m.id: {**defaults, **m.settings, **m.reply.examination.other_settings} for m in view.responding}
     for key in sorted({key for settings in examined.values() for key in settings}):
         values = {id: settings[key] for id, settings in examined.items() if key in settings}
-        is_new_default = key == "CLIENT_CERTS" and set(values.values()) == {"auto", "optional"}
-        if is_new_default and len({member.reply.version for member in view.responding}) > 1:
-            continue  # 1.10.0 lacks the value auto, so only the upgrade can end this difference
         if len(set(values.values())) > 1:
             listed = ", ".join(f"member {id} has {value}" for id, value in values.items())
             advice = "Give all members the same settings, and restart them one after the other."

@@ -121,8 +121,8 @@ class ExaminedMember:
 
     @property
     def uses_lease(self) -> bool:
-        """Whether it serves reads under a lease when it leads. A member of 1.10.0 reports only its setting."""
-        return self.reply.reads == "lease" if self.reply.reads else self.settings.get("LEASES") != "off"
+        """Whether it serves reads under a lease when it leads."""
+        return self.reply.reads == "lease"
 
     def setting(self, key: str) -> float:
         """Return the value of a numeric setting, or its default."""

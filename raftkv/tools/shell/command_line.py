@@ -172,12 +172,10 @@ def _takes_value(word: str, name: str) -> bool:
 
 
 def _is_clients(word: str) -> bool:
-    if word.partition("=")[0] == "--l":  # --l abbreviates a command's --limit or --lease, never --log-level
-        return False
     return _abbreviates(word.partition("=")[0], (*_SWITCHES, *_OPTIONS_WITH_VALUES))
 
 
 def _abbreviates(word: str, options: Collection[str]) -> bool:
-    if not word.startswith("--keep-"):  # a shorter word means --key, or BACKUP's --keep
+    if not word.startswith("--keep-"):  # a shorter word may mean BACKUP's --keep
         options = [option for option in options if option != "--keep-going"]
     return len(word) > len("--") and any(option.startswith(word) for option in options)

@@ -32,7 +32,6 @@ from raftkv.tools.console.arguments import (
     access_in,
     add_access,
     add_ssh,
-    path,
     program_name,
     seconds,
     version,
@@ -179,9 +178,6 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--version", action="version", version=version())
     add_access(parser)
     add_ssh(parser)
-    # These abbreviations keep the meaning that they had before --ssh and --keep-going made them ambiguous.
-    parser.add_argument("--s", dest="stop_at_error", action="store_true", help=argparse.SUPPRESS)
-    parser.add_argument("--k", "--ke", dest="key", type=path, help=argparse.SUPPRESS)
     options, command = _split(parser, argv)
     arguments, unexpected = parser.parse_known_args(options)
     if command:

@@ -34,7 +34,7 @@ class Confirmations:
         self._plan = plan
         rng = world.random(f"{member.process.decode()}/confirmations")
         self._has_links = rng.random() < 0.9
-        """If not, it is like a node of 1.10.0: it neither asks nor responds."""
+        """If not, it is like a node on grpcio: it neither asks nor responds."""
         # A node's connections end with its process, but here the responses to an earlier one can still arrive.
         self._inquirer: Inquirer[Confirmed] = Inquirer(self._raft, self._ask, last_number=rng.getrandbits(40))
         self._links: set[int] = set()

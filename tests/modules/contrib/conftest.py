@@ -49,7 +49,7 @@ def replace_cluster(lone, backup=None):
     shutil.rmtree(node.data_dir)
     if backup:
         words = ["restore", str(backup), "1", node.address, "--data-dir", str(node.data_dir)]
-        assert run([sys.executable, "-m", "raftkv.admin", *words], ROOT, 60).status == 0
+        assert run([sys.executable, "-m", "raftkv", *words], ROOT, 60).status == 0
     node.start()
     lone.leader()
 

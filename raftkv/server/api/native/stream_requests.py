@@ -12,7 +12,6 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
-from google.protobuf.empty_pb2 import Empty
 from google.protobuf.message import DecodeError, Message
 
 from raftkv.common.protocol.field_count import SMALL_REQUEST_BYTES, has_too_many_fields, id_of_request
@@ -87,7 +86,6 @@ PATH: Final = "/RaftNode/ServeClientStream"
 _NOT_LEADER: Final = RpcError(StatusCode.FAILED_PRECONDITION, "does not lead any more")
 CALLS: Final[Mapping[str, tuple[type[Message], Callable[[Server], Method]]]] = {
     "Range": (rpc.RangeRequest, lambda server: partial(server.kv.encoded_range, is_sent_whole=True)),
-    "LeaseGrant": (rpc.LeaseGrantRequest, lambda server: server.leases.grant),
     "LeaseKeepAlive": (rpc.LeaseKeepAliveRequest, lambda server: server.leases.keep_alive),
     "LeaseTimeToLive": (rpc.LeaseTimeToLiveRequest, lambda server: server.leases.time_to_live),
     "LeaseLeases": (rpc.LeaseLeasesRequest, lambda server: server.leases.leases),
@@ -103,8 +101,7 @@ CALLS: Final[Mapping[str, tuple[type[Message], Callable[[Server], Method]]]] = {
 }
 """What `ClientRequest.call` can name -> (type of the request, the server's method)."""
 _KINDS: Final = {name: kind_of_method(name) for name in (*CALLS, "Wait")}
-_UNKNOWN_CALL: Final = Empty, lambda server: lambda request, caller, reply: reply(UNKNOWN_METHOD)
-_CHANGES: Final = ("LeaseGrant", "LeaseKeepAlive", "RenewLeases", "Wait")
+_CHANGES: Final = ("LeaseKeepAlive", "RenewLeases", "Wait")
 """The calls that change something. Their responses are short, and are sent even if the memory for responses is full: a
 refusal would wrongly say that nothing has been done."""
 
@@ -317,9 +314,13 @@ class StreamRequests:
         respond = partial(self._respond_to_call, request)
         if not server.host.is_leader:
             raise _NOT_LEADER.new()
-        request_type, method_of = CALLS.get(request.call, _UNKNOWN_CALL)
-        if request.call == "Wait":
+        if request.call in CALLS:
+            request_type, method_of = CALLS[request.call]
+        elif request.call == "Wait":
             request_type, method_of = wire.WaitRequest, lambda _: self._client_waits().wait
+        else:
+            respond(UNKNOWN_METHOD)
+            return
         data = request.message
         try:
             if len(data) > SMALL_REQUEST_BYTES and (refusal := self._refusal_of(request_type, data)):

@@ -55,7 +55,7 @@ class ControlStream:
         self.is_connected = False
         """Whether the peer has responded to a ping on the present connection."""
         self.confirms_reads = False
-        """Whether the peer has offered ConfirmStream on the present connection. Release 1.10.0 does not have it."""
+        """Whether the peer has offered ConfirmStream on the present connection. On grpcio, it does not."""
         self._pinged_at: float | None = None
         """When the pending ping was sent."""
         self._pending = 0

@@ -43,7 +43,7 @@ from raftkv.server.peers.transport.conversion import (
 )
 from raftkv.server.peers.transport.copy_check import Claim, CopyCheck
 from raftkv.server.peers.transport.hash_exchange import hash_request_from_wire
-from raftkv.server.peers.transport.old_peers import OldPeers
+from raftkv.server.peers.transport.old_peers import refuse_old_peer
 from raftkv.server.peers.transport.probe import identify, seems_stopped
 from raftkv.server.waiting import BlockingCaller, Slot, time_to_wait
 from raftkv.wire import raft_pb2 as wire
@@ -153,7 +153,6 @@ class PeerCalls:
         """Both counters are by the leader's id. `received_bytes` counts the leader's admitted entries, heartbeats and
         snapshots, and `sent_bytes` the replies to them."""
         self._copies = CopyCheck(self._identify, timeout, time.monotonic)
-        self._old_peers = OldPeers(timeout, time.monotonic)
         self.budget = encode_budget(None)
         """The encoded `Budget` of this member's machine, which its replies report to the leader. Any thread may replace
         it."""
@@ -265,7 +264,7 @@ class PeerCalls:
         """Decode and check a request of a stream. Returns the request and its sender. Pass the sender as `leader` with
         the next request of the stream."""
         membership = self._host.membership
-        if leader is not None and leader.membership is membership and leader.id not in self._old_peers.refused:
+        if leader is not None and leader.membership is membership:
             request = decode_request(data, membership.me, next(self._numbers), leader)
             if request is not None:
                 try:
@@ -327,7 +326,7 @@ class PeerCalls:
         membership = self._host.membership
         try:
             membership.admit(request)
-            self._old_peers.check(membership, request.identity)
+            refuse_old_peer(request.identity)
             decoded = decode(request, membership.me, number)
             self._host.note_admitted(request)
             return number, decoded

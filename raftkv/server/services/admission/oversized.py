@@ -14,10 +14,9 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
-from raftkv.common.protocol.checks import check_request
 from raftkv.common.protocol.key_ranges import quoted
 from raftkv.common.protocol.operations import Code, Fields, decode_fields
-from raftkv.common.protocol.requests import MESSAGES, RequestKind
+from raftkv.common.protocol.requests import RequestKind
 from raftkv.common.rpc import StatusCode
 from raftkv.common.rpc.errors import RpcError
 from raftkv.common.system.units import show_bytes
@@ -30,9 +29,6 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _TXN: Final = bytes([RequestKind.TXN])
 _PUT: Final = bytes([RequestKind.PUT])
-_WITH_NEW_NAMES: Final = [
-    bytes([kind]) for kind in (RequestKind.USER_ADD, RequestKind.ROLE_ADD, RequestKind.ROLE_GRANT_PERMISSION)
-]
 _RESERVE_TAG: Final = rpc.TxnRequest(reserve=1).SerializeToString()[:-1]
 
 
@@ -45,19 +41,14 @@ def find_oversized(store: Store, batch: bytes, skipped: Container[int], is_forwa
     comparing: dict[int, rpc.TxnRequest] = {}
     refused: dict[int, RpcError] = {}
     for position, (code, kind, message, _, _) in enumerate(operations):
-        if code != Code.REQUEST or position in skipped:
+        if code != Code.REQUEST or kind[:1] != _TXN or position in skipped:
             continue
+        has_reserve = store.quotas.all and _RESERVE_TAG in message  # most transactions need not be decoded
         try:
-            if kind[:1] == _TXN:  # most transactions need not be decoded
-                has_reserve = store.quotas.all and _RESERVE_TAG in message
-                if has_reserve and (refusal := refusal_if_oversized(store, rpc.TxnRequest.FromString(message))):
-                    refused[position] = refusal
-                elif may_overlap and most_ranges(message):
-                    comparing[position] = rpc.TxnRequest.FromString(message)
-            elif is_forwarded and kind in _WITH_NEW_NAMES:  # a member of 1.10.0 forwards names of any length
-                check_request(MESSAGES[RequestKind(kind[0])][0].FromString(message))
-        except RpcError as error:
-            refused[position] = error
+            if has_reserve and (refusal := refusal_if_oversized(store, rpc.TxnRequest.FromString(message))):
+                refused[position] = refusal
+            elif may_overlap and most_ranges(message):
+                comparing[position] = rpc.TxnRequest.FromString(message)
         except DecodeError:
             pass  # the state machine can't decode it either
     if comparing:

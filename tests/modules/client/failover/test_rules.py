@@ -7,7 +7,7 @@ import pytest
 from raftkv.client.arguments import TTL_S
 from raftkv.client.discovery.race import MAX_CANDIDATES
 from raftkv.common.protocol.operations import Code
-from raftkv.common.protocol.versions import OLDEST_PEER_VERSION, ORDER_VERSION
+from raftkv.common.protocol.versions import CORRECTIONS_VERSION, ORDER_VERSION
 from tests.modules.client.failover.members import DEPOSED_AFTER_S
 from tests.modules.client.failover.network import BALANCED_ROUTES
 from tests.modules.client.failover.process import simulated_process
@@ -62,8 +62,8 @@ def opened(process, method, since):
 
 @pytest.mark.parametrize("raised_after_s", [0, 0.7])
 def test_call_that_needs_a_later_version_asks_whether_the_cluster_has_it_by_now(process, raised_after_s):
-    """A new cluster first records the version of the last release, and an upgraded one keeps it for a moment."""
-    process.members.state_version = OLDEST_PEER_VERSION
+    """A leader of 2.0.0 records the earlier version until all members have reported theirs."""
+    process.members.state_version = CORRECTIONS_VERSION
     client = connected(process, status=1, calls=1)
     process.after(raised_after_s, setattr, process.members, "state_version", ORDER_VERSION)
     client.start(client.write(Code.PAUSE_QUEUE))

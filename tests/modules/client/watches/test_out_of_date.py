@@ -66,7 +66,7 @@ def test_restore_from_a_backup_ends_only_watches_without_state(lone, tmp_path):
         node.kill()
         shutil.rmtree(node.data_dir)
         words = ["restore", tmp_path / "backup", "1", node.address, "--data-dir", node.data_dir]
-        subprocess.run([sys.executable, "-m", "raftkv.admin", *words], cwd=ROOT, check=True, capture_output=True)
+        subprocess.run([sys.executable, "-m", "raftkv", *words], cwd=ROOT, check=True, capture_output=True)
         node.start()
         with pytest.raises(NotApplied, match="from a backup"):
             watch.next(60)

@@ -1,11 +1,8 @@
 """Members whose data directories are deleted while they run."""
 
-from dataclasses import replace
-
 import pytest
 
 from raftkv.core.raft.configuration import Remove
-from raftkv.core.raft.messages import AppendEntries, AppendEntriesReply, Durability
 from raftkv.core.raft.types import Config, EntryKind, Proposal
 from raftkv.core.replica.inputs import Applied, DirectoryLost, Refused, Served, TransferRequest, Unknown
 from raftkv.core.state.term_settings import TermSettings, encode_settings
@@ -106,34 +103,6 @@ def test_membership_changes_only_towards_a_majority_with_directories():
     cluster = delete(led_by_1(2), 2)
     cluster.remove(2)
     assert write(cluster) is Applied
-
-
-def with_leader_of_1_10(cluster):
-    """Drop the fields that such a leader neither sends nor reads."""
-    hand_in = cluster.hand_in
-
-    def without_new_fields(id, item):
-        if isinstance(item, AppendEntries):
-            item = replace(item, durability=Durability.FULL)
-        elif isinstance(item, AppendEntriesReply):
-            item = replace(item, has_lost_directory=False)
-        hand_in(id, item)
-
-    cluster.hand_in = without_new_fields
-    return cluster
-
-
-def test_leader_of_1_10_commits_only_with_followers_that_have_their_directories():
-    cluster = delete(with_leader_of_1_10(led_by_1()), 2)
-    assert [write(cluster) for _ in range(20)] == [Applied] * 20
-    delete(cluster, 3)
-    response = cluster.write(1, "SET k other")
-    cluster.run(40)
-    assert response.outcome is None
-    assert cluster.max_term() == 1
-    read = cluster.read_key(1, b"k")
-    cluster.run(0.1)
-    assert read.outcome == Served(b"v")
 
 
 @pytest.mark.parametrize("paused", [[1], [2, 3], [1, 2, 3]])

@@ -281,7 +281,7 @@ def test_streams_exist_only_while_reads_need_them(new_members, monkeypatch):
 @slow_test
 def test_voter_that_offers_no_stream_is_not_called(new_members):
     members = new_members(3, STEADY)
-    members.open(2)._peer_calls.ping_reply = b""  # as from 1.10.0
+    members.open(2)._peer_calls.ping_reply = b""  # as on grpcio
     members.nodes[2].start()
     members.start(1, 3)
     connect(members.elect(1), 3)

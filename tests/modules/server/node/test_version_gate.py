@@ -7,7 +7,7 @@ import pytest
 
 from raftkv import Client, NotApplied
 from raftkv.common.protocol.operations import OPERATIONS, Code
-from raftkv.common.protocol.versions import OLDEST_PEER_VERSION, STATE_VERSION
+from raftkv.common.protocol.versions import STATE_VERSION
 from raftkv.core.raft.types import NO_INCARNATION
 from raftkv.core.state.term_settings import decode_version
 from raftkv.server.config import NodeConfig
@@ -19,15 +19,20 @@ from tests.support.processes import wait_until
 
 pytestmark = plain_only
 
+FORMER_VERSION = STATE_VERSION - 1
+
 
 @pytest.fixture(autouse=True)
 def increment_is_new(monkeypatch):
+    """As in a release that raises the version, and still works with members of the former one."""
+    for module in "node.settings", "peers.transport.sender":
+        monkeypatch.setattr(f"raftkv.server.{module}.OLDEST_PEER_VERSION", FORMER_VERSION)
     monkeypatch.setitem(OPERATIONS, Code.INCREMENT, replace(OPERATIONS[Code.INCREMENT], version=STATE_VERSION))
     monkeypatch.setattr("raftkv.server.services.requests.checks._NEW_OPERATIONS", bytes([Code.INCREMENT]))
 
 
 def test_only_the_new_operation_is_refused_until_the_members_are_upgraded(steady, monkeypatch):
-    monkeypatch.setattr("raftkv.server.peers.transport.conversion.STATE_VERSION", OLDEST_PEER_VERSION)
+    monkeypatch.setattr("raftkv.server.peers.transport.conversion.STATE_VERSION", FORMER_VERSION)
     steady.start()
     leader = steady.elect(1)
     with Client([leader.host.membership.address_of(1)], timeout=30) as client:
@@ -46,7 +51,7 @@ def test_new_cluster_serves_without_waiting_for_reports_of_versions(steady, monk
         steady.start()
         leader = steady.elect(1)
         wait_until(lambda: leader.host.etcd_api_enabled, "etcd's API is served")
-        assert leader.state.cluster_version == OLDEST_PEER_VERSION
+        assert leader.state.cluster_version == FORMER_VERSION
         with Client([leader.host.membership.address_of(1)], timeout=30) as client:
             assert client.set_async("session", "x", 600).exception() is None
     wait_until(lambda: leader.state.cluster_version == STATE_VERSION, "all members have reported")
@@ -55,12 +60,12 @@ def test_new_cluster_serves_without_waiting_for_reports_of_versions(steady, monk
 @pytest.mark.parametrize(
     ("saw_founding", "recorded", "revision", "reported", "proposed"),
     [
-        (True, 0, 5, {}, [OLDEST_PEER_VERSION]),
-        (True, OLDEST_PEER_VERSION, 5, {}, []),
-        (True, OLDEST_PEER_VERSION, 5, {2: STATE_VERSION}, [STATE_VERSION]),
-        (False, OLDEST_PEER_VERSION, 5, {2: STATE_VERSION}, []),
-        (False, 8, 5, {}, [OLDEST_PEER_VERSION]),
-        (False, 0, 0, {}, [OLDEST_PEER_VERSION]),
+        (True, 0, 5, {}, [FORMER_VERSION]),
+        (True, FORMER_VERSION, 5, {}, []),
+        (True, FORMER_VERSION, 5, {2: STATE_VERSION}, [STATE_VERSION]),
+        (False, FORMER_VERSION, 5, {2: STATE_VERSION}, []),
+        (False, 8, 5, {}, [FORMER_VERSION]),
+        (False, 0, 0, {}, [FORMER_VERSION]),
     ],
 )
 def test_only_the_oldest_version_needs_no_reports(saw_founding, recorded, revision, reported, proposed):

@@ -22,7 +22,7 @@ class FakeMember:
 
     def __init__(self, id, ahead=0.0):
         self.id, self.ahead = id, ahead
-        self.is_silent, self.is_old, self.error = False, False, ""
+        self.is_silent, self.old_reply, self.error = False, None, ""
         self.run, self.events, self.sent, self.counted_since = "first", [], [], 1.0
         self.last = 1
 
@@ -31,8 +31,8 @@ class FakeMember:
         self.events.append([len(self.events) + 1, at + self.ahead, kind, 1, 0, {}])
 
     def reply(self, request):
-        if self.is_old:
-            return StatusReply(id=self.id, role="leader", term=3, last_log_index=9, serving=True)
+        if self.old_reply:
+            return self.old_reply
         member = {"id": self.id, "address": "its own", "state": "up", "error": "", "role": "follower"}
         member |= {"log": {"last": self.last}, "lease": None, "lease_wait": 0.0, "election": 0.5}
         after = request.after if request.run == self.run else 0
@@ -181,8 +181,9 @@ def test_dead_member_is_shown_as_it_was_last(observed, members):
     assert observed.moment()["members"][0]["role"] == "follower"
 
 
-def test_member_older_than_the_oldest_peer_release_is_shown_with_how_to_upgrade(observed, members):
-    members.members[1].is_old = True
+@pytest.mark.parametrize("reply", [StatusReply(id=1), StatusReply(id=1, version="1.10.0", view=b"{}")])
+def test_member_older_than_the_oldest_peer_release_is_shown_with_how_to_upgrade(observed, members, reply):
+    members.members[1].old_reply = reply
     old = observed.moment()["members"][0]
     assert (old["state"], old["error"]) == ("unreachable", TOO_OLD)
 

@@ -289,15 +289,15 @@ def test_machine_with_another_version_is_told_the_newest_version_of_the_members(
 
 @pytest.mark.parametrize("running", [{1, 2, 3}, {1}])
 def test_upgrade_is_refused_before_any_step_while_a_member_runs_an_older_release(running):
-    model = Model(running=running, upgrade=True, options={"too_old": ("kv1:2379 runs raftkv 1.9.0",)})
+    model = Model(running=running, upgrade=True, options={"too_old": ("kv1:2379 runs raftkv 1.10.0",)})
     taken, problems = model.apply()
-    assert (taken, "upgrade to 1.10.0 first" in problems, "--no-backup" in problems) == ("", True, True)
+    assert (taken, "upgrade to 2.0.0 first" in problems, "--no-backup" in problems) == ("", True, True)
 
 
 @pytest.mark.parametrize("field", ["version", "image_version"])
 def test_older_release_is_not_installed(field):
-    taken, problems = Model(upgrade=True, overrides={2: {field: "1.9.0"}}).apply()
-    assert (taken, "would start with raftkv 1.9.0" in problems) == ("", True)
+    taken, problems = Model(upgrade=True, overrides={2: {field: "1.10.0"}}).apply()
+    assert (taken, "would start with raftkv 1.10.0" in problems) == ("", True)
 
 
 def test_machine_that_a_finished_recovery_has_left_out_is_uninstalled():
@@ -400,11 +400,14 @@ def test_broken_program_is_rebuilt_under_the_rules_of_any_restart(sets, is_repai
 
 
 @pytest.mark.parametrize("field", ["version", "image_version"])
-@pytest.mark.parametrize(("state_version", "is_refused"), [(10, False), (11, True)])
-def test_last_release_is_installed_only_until_the_version_has_risen(field, state_version, is_refused):
-    model = Model(upgrade=True, overrides={2: {field: "1.10.0"}}, options={"state_version": state_version})
+@pytest.mark.parametrize(
+    ("release", "state_version", "can_read"), [("1.10.0", 10, True), ("1.10.0", 11, False), ("2.0.0", 11, True)]
+)
+def test_release_that_cannot_read_the_log_is_named(field, release, state_version, can_read):
+    model = Model(upgrade=True, overrides={2: {field: release}}, options={"state_version": state_version})
     planned = plan(model.gather_facts())
-    assert (not planned.steps, "cannot go back to raftkv 1.10.0" in str(planned.problems)) == (is_refused, is_refused)
+    assert (f"cannot go back to raftkv {release}" not in str(planned.problems)) == can_read
+    assert bool(planned.steps) == (release == "2.0.0")
 
 
 def goes_back(former, ask_cluster, dump="false"):
@@ -430,7 +433,7 @@ def test_failed_restart_goes_back_only_to_a_release_that_can_read_the_log(former
 
 @pytest.mark.parametrize("ask_cluster", ["echo 0", "false"])
 def test_own_log_decides_about_going_back_if_no_member_responds(ask_cluster, tmp_path):
-    dump = shlex.join([sys.executable, "-m", "raftkv.admin", "dump", str(tmp_path)])
+    dump = shlex.join([sys.executable, "-m", "raftkv", "dump", str(tmp_path)])
     assert goes_back("1.10.0", ask_cluster, dump)
     with RaftNode(1, [f"127.0.0.1:{free_port()}"], tmp_path) as node, node.client() as client:
         wait_until(lambda: client.status()[0].state_version == 11, "the version has risen")

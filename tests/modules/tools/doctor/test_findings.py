@@ -44,6 +44,7 @@ def cluster(size=3):
     for member in members:
         reply = StatusReply(id=member.id, role="follower", term=4, leader_id=1, version="1.0", members=members)
         reply.commit_index = reply.last_log_index = 5000
+        reply.reads = "lease"
         reply.state_bytes, reply.quota_bytes = 10, 100
         reply.examination.CopyFrom(Examination(has_client_tls=True, has_member_tls=True, is_open=True))
         seen.append(ExaminedMember(member.id, member.address, reply, clocks=clocks))
@@ -532,9 +533,9 @@ def test_speed_of_clocks_does_not_matter_without_leases():
     seen = cluster()
     change_clock(speed=1.05)(seen)
     for member in seen[:2]:
-        member.reply.examination.settings["LEASES"] = "off"
+        member.reply.reads = "quorum"
     assert ("critical", "clock_speed", [3]) in findings(seen)
-    seen[2].reply.examination.settings["LEASES"] = "off"
+    seen[2].reply.reads = "quorum"
     assert findings(seen) == []
 
 

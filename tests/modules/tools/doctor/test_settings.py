@@ -12,10 +12,9 @@ from raftkv.tools.doctor.view import ExaminedCluster, look
 from tests.modules.tools.doctor.test_findings import cluster
 
 
-def differences(*settings, second_version=""):
+def differences(*settings):
     """The third member has the default numbers, and reports no other settings."""
     members = cluster()
-    members[1].reply.version = second_version or members[1].reply.version
     for member, own in zip(members, settings, strict=False):
         numbers, others = describe_shared(NodeConfig(**own))
         member.reply.examination.settings.update(numbers)
@@ -31,20 +30,12 @@ def test_difference_is_named_without_the_member_that_reports_nothing():
     assert differences(required, required) == []
 
 
-def test_default_of_client_certs_differs_from_the_former_one_only_with_a_ca(tmp_path):
-    optional, ca = {"client_certs": "optional"}, {"tls_ca": tmp_path / "ca.pem"}
-    assert differences({}, optional) == []
-    assert differences(ca, ca | optional) == ["CLIENT_CERTS differs: member 1 has auto, member 2 has optional"]
-    assert differences(ca, ca | optional, second_version="1.10.0") == []
-
-
-def test_leases_are_compared_with_the_switch_of_1_10_0():
-    """The third member is like one of 1.10.0 with LEASES = on."""
-    on, off = {"leases": "on"}, {"leases": "off"}
-    assert differences({}, {}) == []
-    assert differences(on, on) == []
-    assert differences({}, on) == ["LEASES differs: member 1 has auto, member 2 has on"]
-    assert differences(off, on) == ["LEASES differs: member 1 has off, member 2 has on, member 3 has the default"]
+def test_leases_are_compared_with_a_member_of_2_0_0_that_reports_off_among_the_numbers():
+    members = cluster()
+    members[0].reply.examination.settings["LEASES"] = "off"
+    for member in members[1:]:
+        member.reply.examination.other_settings.update(describe_shared(NodeConfig(leases="off"))[1])
+    assert not [*check_settings(ExaminedCluster(members))]
 
 
 @pytest.mark.parametrize(
@@ -57,6 +48,7 @@ def test_leases_are_compared_with_the_switch_of_1_10_0():
         ("peer_tls_name", "secret", "secret\udcff"),
         ("cors", "*", ""),
         ("http_hosts", "secret", "*"),
+        ("leases", "off", "auto"),
         ("token_ttl", 60, 61),
     ],
 )

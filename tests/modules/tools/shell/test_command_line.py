@@ -38,7 +38,7 @@ def meaning(line):
         ("--limit 2 h:1 --prefix RANGE a --json", "h:1 --json", "RANGE a --prefix --limit 2"),
         ("--keep 2 BACKUP folder", "", "BACKUP folder --keep 2"),
         ("GET --keep-going k", "--keep-going", "GET k"),
-        ("--ke dump GET k", "--key=dump", "GET k"),
+        ("--key dump GET k", "--key=dump", "GET k"),
         ("--id get ENQUEUE q v", "", "ENQUEUE q v --id get"),
         ("--production doctor h:1", "h:1", "DOCTOR --production"),
         ("USER --json LIST", "--json", "USER LIST"),

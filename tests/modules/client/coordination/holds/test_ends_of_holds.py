@@ -217,7 +217,7 @@ def test_holders_do_nothing_in_a_restored_cluster_that_has_their_keys(lone, tmp_
         acking = threads.submit(patient.ack)  # it waits for the cluster, and so follows the restored one
         shutil.rmtree(node.data_dir)
         words = ["restore", str(tmp_path / "backup"), "1", node.address, "--data-dir", str(node.data_dir)]
-        assert run([sys.executable, "-m", "raftkv.admin", *words], ROOT, 60).status == 0
+        assert run([sys.executable, "-m", "raftkv", *words], ROOT, 60).status == 0
         node.start()
         assert isinstance(acking.exception(60), NotHeld | OutcomeUnknown)
         with timeout_of(client):

@@ -39,7 +39,7 @@ def restore(node, backup):
     node.kill()
     shutil.rmtree(node.data_dir)
     words = ["restore", str(backup), "1", node.address, "--data-dir", str(node.data_dir)]
-    assert run([sys.executable, "-m", "raftkv.admin", *words], ROOT, 60).status == 0
+    assert run([sys.executable, "-m", "raftkv", *words], ROOT, 60).status == 0
     node.start()
 
 
@@ -143,7 +143,7 @@ def test_waiters_go_on_after_force_new_cluster_once_it_has_most_of_the_addresses
         wait_until(lambda: len(holder.keys()) == 10, "all wait", 60)
         old.kill()
         words = ["force-new-cluster", str(old[1].data_dir), "--data-dir", str(new[1].data_dir), CONFIRMATION]
-        assert run([sys.executable, "-m", "raftkv.admin", *words], ROOT, 60).status == 0
+        assert run([sys.executable, "-m", "raftkv", *words], ROOT, 60).status == 0
         new.start()
         with new.client(timeout=30) as operator:
             operator.queue("queue").put("job")

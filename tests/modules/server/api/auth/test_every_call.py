@@ -201,6 +201,11 @@ def test_method_that_only_streams_have_needs_rights(ask, method, message):
     assert ask("/RaftNode/ServeClientStream", request, "alice") == ""
 
 
+def test_unknown_method_in_a_stream_is_not_mistaken_for_a_lack_of_rights(ask):
+    request = wire.ClientRequest(id=1, call="LeaseGrant")
+    assert "does not have the method: upgrade the client" in ask("/RaftNode/ServeClientStream", request, "bob")
+
+
 # RenewLeases has no twin in etcd's API, and refuses single leases
 # (tests/modules/client/coordination/holds/test_many_holders.py).
 # Nor have Usage, Locks and Schedules, which leave out what the user may not read

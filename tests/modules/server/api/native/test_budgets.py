@@ -406,14 +406,14 @@ def test_list_of_keys_needs_capacity(host: FakeHost) -> None:
     stream.end()
 
 
-@pytest.mark.parametrize(("method", "code"), [("LeaseGrant", 0), ("LeaseKeepAlive", 0), ("Range", EXHAUSTED.value[0])])
+@pytest.mark.parametrize(("method", "code"), [("RenewLeases", 0), ("LeaseKeepAlive", 0), ("Range", EXHAUSTED.value[0])])
 def test_only_methods_that_change_nothing_are_refused_for_lack_of_capacity(
     host: FakeHost, method: str, code: int
 ) -> None:
     """The refusal says that nothing has been done, but the method has been carried out by then."""
     stream = Wire(host, max_unsent_bytes=4 * MIB)
     methods = dict.fromkeys(
-        ("encoded_range", "grant", "keep_alive"), lambda *given, **_: given[2](LeaseGrantResponse(ID=1))
+        ("encoded_range", "renew_many", "keep_alive"), lambda *given, **_: given[2](LeaseGrantResponse(ID=1))
     )
     stream.clients.server.kv = stream.clients.server.leases = SimpleNamespace(**methods)
     for _ in range(4 * MIB // SMALL_RESPONSE_BYTES):

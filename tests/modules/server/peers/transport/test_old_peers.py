@@ -1,59 +1,41 @@
 """A member refuses peers that are too old. tests/processes/test_rolling_upgrade.py does that with real releases."""
 
-import itertools
-from types import SimpleNamespace
-
 import pytest
 
-from raftkv.common.protocol.versions import OLDEST_PEER_VERSION, TOO_OLD, is_too_old
+from raftkv.common.protocol.versions import OLDEST_PEER_VERSION, STATE_VERSION, TOO_OLD, cannot_apply, is_too_old
 from raftkv.server.peers.membership import Membership, MisdirectedRequest
-from raftkv.server.peers.transport import old_peers
+from raftkv.server.peers.transport.old_peers import refuse_old_peer
+from raftkv.version import __version__
 from raftkv.wire import raft_pb2 as wire
 from tests.support.processes import wait_until
+from tests.support.releases import RELEASES
 from tests.support.sending import BULK, HEARTBEAT, peer_at
-
-ADDRESSES = {1: "127.0.0.1:1", 2: "127.0.0.1:2"}
-PEER = Membership(2, ADDRESSES).identity_for(1)
-
-
-@pytest.fixture
-def statuses():
-    """What node 2 responds to each of the next calls of Status."""
-    return []
-
-
-@pytest.fixture
-def check(statuses, monkeypatch):
-    def poll(timeout, on_status):
-        return SimpleNamespace(ask=lambda *_: on_status(2, statuses.pop(0)))
-
-    monkeypatch.setattr(old_peers, "StatusPoll", poll)
-    peers = old_peers.OldPeers(1.0, itertools.count(step=10).__next__)
-    return lambda identity: peers.check(Membership(1, ADDRESSES), identity)
 
 
 def test_releases_are_compared_by_number():
-    releases = ["", "0.1.0", "1.9.0", "1.10.0", "2.0.0rc1"]
-    assert [*filter(is_too_old, releases)] == ["0.1.0", "1.9.0"]
+    releases = ["", "0.1.0", "1.9.0", "1.10.0", "2.0.0rc1", "2.0.0", "10.0.0"]
+    assert [*filter(is_too_old, releases)] == ["0.1.0", "1.9.0", "1.10.0"]
 
 
-@pytest.mark.parametrize(
-    "later",
-    [wire.StatusReply(id=2, version="1.10.0"), wire.StatusReply(id=7, version="1.9.0"), None],
-    ids=["upgraded", "another node", "no response"],
-)
-def test_requests_are_refused_only_while_the_peer_reports_an_old_release(check, statuses, later):
-    statuses += [wire.StatusReply(id=2, version="1.9.0"), later]
+def test_first_release_of_the_latest_version_is_known():
+    newly_unable = [
+        release
+        for release in (*RELEASES, __version__)
+        if cannot_apply(release, STATE_VERSION) and not cannot_apply(release, STATE_VERSION - 1)
+    ]
+    assert newly_unable, "add the new version to _FIRST_RELEASES in versions.py"
+    assert __version__ not in newly_unable
+
+
+@pytest.mark.parametrize("state_version", [0, OLDEST_PEER_VERSION - 1])
+def test_request_of_an_old_peer_is_refused(state_version):
     with pytest.raises(MisdirectedRequest, match=f"node 2 {TOO_OLD}"):
-        check(PEER)
-    check(PEER)
+        refuse_old_peer(wire.Identity(sender=2, state_version=state_version))
 
 
-def test_current_member_is_asked_once_and_a_caller_without_an_identity_never(check, statuses):
-    statuses += [wire.StatusReply(id=2, version="1.10.0"), wire.StatusReply(id=2, version="1.9.0")]
-    for identity in PEER, PEER, wire.Identity():
-        check(identity)
-    assert len(statuses) == 1
+def test_current_member_and_a_caller_without_an_identity_are_admitted():
+    assert refuse_old_peer(Membership(2, {1: "h:1", 2: "h:2"}).identity_for(1)) is None
+    assert refuse_old_peer(wire.Identity()) is None
 
 
 def test_old_follower_gets_no_entries_and_does_not_count_until_it_is_upgraded(bench):

@@ -6,14 +6,10 @@ import grpc
 import pytest
 
 from raftkv import Absent, NotApplied, Put
-from raftkv.common.protocol.operations import encode_operations
-from raftkv.common.protocol.requests import RequestKind, request_operation
 from raftkv.core.state.record import DEADLINE_BYTES, KEY_OVERHEAD_BYTES
-from raftkv.server.services.admission.oversized import find_oversized
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.modules.client.real_nodes import addresses, client, nodes  # noqa: F401
 from tests.support.long_tests import merge_test
-from tests.support.request_machine import Machine
 
 # ruff: noqa: F811
 pytestmark = merge_test
@@ -62,10 +58,3 @@ def test_each_member_refuses_a_nested_transaction_of_etcds_api(client, pages, ad
         with grpc.insecure_channel(address) as channel, pytest.raises(grpc.RpcError, match="this transaction alone"):
             channel.unary_unary("/etcdserverpb.KV/Txn")(request.SerializeToString(), timeout=30)
     assert client.exists(pages + "old")
-
-
-@pytest.mark.parametrize(("size", "is_refused"), [(1024, False), (1025, True)])
-def test_leader_checks_the_new_names_that_another_member_forwards(size, is_refused):
-    added = request_operation(RequestKind.ROLE_ADD, rpc.AuthRoleAddRequest(name="r" * size))
-    removed = request_operation(RequestKind.ROLE_DELETE, rpc.AuthRoleDeleteRequest(role="r" * size))
-    assert [*find_oversized(Machine(), encode_operations([added, removed], 0, 0), (), True)] == [0] * is_refused
