@@ -48,6 +48,9 @@ download_python() {
     # Wine 8 does not implement what these two call. Python's `platform` and `shutil` have fallbacks for them.
     rm -f -- "$place/python/DLLs/_wmi.pyd"
     sed -i 's/hasattr(_winapi, "CopyFile2")/False/' "$place/python/Lib/shutil.py"
+    # raftkv's programs refuse this version of Python. This replaces their check, also in the tests' own environments.
+    echo 'import sys; sys.modules["raftkv.python_check"] = type(sys)("raftkv.python_check")' \
+        >"$place/python/Lib/sitecustomize.py"
 }
 
 # Linux's pip does this, since it has the network and is much faster. A test installs the wheels of grpcio-tools itself.
@@ -62,15 +65,13 @@ download_packages() {
     .venv/bin/python -m pip wheel -qq --no-deps -w "$place/package" . # the build refuses this version of Python
 }
 
-# The wheel provides raftkv.exe and the other commands. Its code is then replaced by the repository's, and its check of
-# Python's version by an empty module.
+# The wheel provides raftkv.exe and the other commands. Its code is then replaced by the repository's.
 install_package() {
     local packages=$place/venv/Lib/site-packages
     under_wine "$place/python/python.exe" -m venv --without-pip "Z:$place/venv"
     under_wine "$python" -m pip install -q --no-deps --ignore-requires-python --no-compile "Z:$(echo "$place"/package/*.whl)"
     rm -r -- "$packages/raftkv"
-    printf '%s\n' "Z:$root" \
-        'import sys; sys.modules["raftkv.python_check"] = type(sys)("raftkv.python_check")' >"$packages/raftkv.pth"
+    echo "Z:$root" >"$packages/raftkv.pth"
 }
 
 # A prefix is Wine's drive C: and its registry.
