@@ -6,7 +6,9 @@ of the source costs one wheel and one run of pip, however many hosts there are.
 
 import fcntl
 import hashlib
+import json
 import os
+import platform
 import re
 import shutil
 import subprocess
@@ -134,6 +136,29 @@ def conda_python(version):
         raise NoHosts("test hosts need micromamba, which installs their Python")
     create = "micromamba", "create", "-qy", "-c", "conda-forge", f"python={version}", "--prefix"
     return cached("python", version, lambda place: execute(*create, place / "env", error=NoHosts)) / "env"
+
+
+def offer_python_to_uv(share):
+    """Put uv into the hosts' shared folder, with a Python that it installs by the list /mnt/share/pythons.json."""
+
+    def pack(place):
+        execute("tar", "-C", python.parent, "-I", "gzip -1", "-cf", place / "python.tar.gz", python.name)
+
+    python = conda_python(PYTHON)
+    shutil.copy(cached("archive", python, pack) / "python.tar.gz", share)
+    shutil.copy(Path(sys.executable).with_name("uv"), share)
+    major, minor, patch = map(int, execute(python / "bin/python3", "--version").split()[1].split("."))
+    download = {
+        "name": "cpython",
+        "arch": {"family": platform.machine()},
+        "os": "linux",
+        "libc": "gnu",
+        "major": major,
+        "minor": minor,
+        "patch": patch,
+        "url": "file:///mnt/share/python.tar.gz",
+    }
+    (share / "pythons.json").write_text(json.dumps({"python": download}))
 
 
 def dependencies(program, python):
