@@ -76,6 +76,22 @@ def test_cluster_moves_from_python_3_12_without_an_outage_once_all_machines_have
     assert "nothing to do" in apply(cluster, "--package wheels")
 
 
+def test_node_is_moved_to_the_new_python_by_hand(cluster):
+    host = cluster.boot_bare(1)
+    gather_wheels_for(cluster, "3.13", release(), "former")
+    gather_wheels(cluster, this_tree())
+    cluster.admin.run(f"cp -r former wheels {cluster.network.share}; raftkv setup cluster {host}")
+    cluster.allow_for_a_busy_machine(host)
+    host.run("python3 -m venv /opt/raftkv; /opt/raftkv/bin/pip install --no-index /mnt/share/former/*")
+    cluster.install()
+    cluster.admin.run("raftkv init --profile cluster/admin")
+    cluster.call("SET before kept")
+    for line in commands("upgrading.md", "Move to Python 3.15"):
+        host.run(line.replace("WHEEL", "--no-index /mnt/share/wheels/*"))
+    assert host.run(f"readlink /proc/{cluster.processes()[0]}/exe").endswith("/python3.15\n")
+    assert cluster.call("GET before") == "kept\n"
+
+
 def test_advice_of_install_sh_installs_python_and_raftkv(cluster):
     host = boot_with_python(cluster, 1, "3.12")
     offer_python_to_uv(cluster.network.share)

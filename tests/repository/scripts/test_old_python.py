@@ -81,6 +81,14 @@ def test_advice_needs_only_programs_that_the_machine_has(untouched, machine, pro
     assert f"run: {uv} venv " in machine.run_as_old_python("client.py", directory=untouched).stderr
 
 
+@pytest.mark.parametrize(("programs", "uv"), WAYS_TO_UV.items())
+def test_advice_for_a_server_gets_uv_in_the_same_way(machine, programs, uv):
+    machine.add(*programs.split())
+    functions = ROOT / "raftkv/tools/deploy/scripts/machine_systemd.sh"
+    advice = machine.run("bash", "-euc", '. "$0"; python_installer', functions).stdout
+    assert f"{uv.replace('sudo ', '')} python install " in advice.replace("UV_PYTHON_BIN_DIR=/usr/local/bin ", "")
+
+
 def test_scripts_find_the_python_that_uv_has_installed_outside_the_path(untouched, machine):
     machine.add("uv", code=f"mkdir -p ~/.local/bin; ln -s '{sys.executable}' ~/.local/bin/python$3")
     advice = required_python(machine, untouched).stderr.partition("run: ")[2]
