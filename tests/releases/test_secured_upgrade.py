@@ -109,8 +109,9 @@ def recover(node, option):
 
 
 @slow_test
-def test_upgraded_cluster_goes_back_with_the_backup_from_before_the_upgrade(tmp_path):
+def test_upgraded_cluster_goes_back_with_the_backup_from_before_the_upgrade(tmp_path, monkeypatch):
     """These are the steps of "Go back to a release before 2.0.0" in the manual."""
+    monkeypatch.setattr("raftkv.client.discovery.search.is_too_old", lambda _: False)  # these calls work there
     released = program_of(RELEASES["1.10.0"], tmp_path / "released").parent
     with SecuredCluster(tmp_path / "cluster") as cluster:
         first, *others = cluster.nodes

@@ -72,7 +72,8 @@ def _is_before(release: str, other: str) -> bool:
 
 
 def _major_and_minor(release: str) -> tuple[int, ...]:
-    return version_key(release)[0][:2]
+    numbers = version_key(release)[0]
+    return numbers and (*numbers, 0)[:2]
 
 
 def cluster_supports(version: int, recorded: int, reported: Iterable[int]) -> bool | None:

@@ -10,7 +10,7 @@ import pytest
 from google.protobuf.message import Message
 
 from raftkv.common.protocol.operations import Code, Operation, encode_operations
-from raftkv.common.protocol.requests import RequestKind
+from raftkv.common.protocol.requests import RequestKind, request_operation
 from raftkv.common.protocol.versions import ETCD_VERSION
 from raftkv.core.state.text_commands import _CODES
 from raftkv.server.api.http.gateway import PATHS
@@ -246,6 +246,9 @@ def test_members_are_listed_without_a_login_as_in_the_reported_version_of_etcd(m
         assert (details, [member.ID for member in rpc.MemberListResponse.FromString(response).members]) == ("", [1])
 
 
+ADD_ROLE = request_operation(RequestKind.ROLE_ADD, rpc.AuthRoleAddRequest(name="new"))
+
+
 @pytest.mark.parametrize(
     ("fields", "text"),
     [
@@ -255,7 +258,7 @@ def test_members_are_listed_without_a_login_as_in_the_reported_version_of_etcd(m
         ({"call": "Range", "message": b"\n\1a\x12\1z"}, "read all keys from 'a' up to 'z'"),
         ({"call": "Range", "message": b"\n\1a\x12\1\0"}, "read all keys from 'a' on"),
         ({"call": "LeaseKeepAlive", "message": b"\x08\7"}, "write all keys of the lease 7"),
-        ({"call": "Compact"}, "do this without the role root"),
+        ({"batch": encode_operations([ADD_ROLE], 0, 0)}, "do this without the role root"),
         ({"batch": encode_operations([Operation(Code.SET, "ä".encode())], 0, 0)}, "write the key 'ä'"),
         ({"get": [b"\xff\n"]}, r"read the key '\xff\n'"),
         ({"get": [b"k" * 81]}, f"read the key '{'k' * 80}'..."),

@@ -13,7 +13,7 @@ from tests.support.sending import BULK, HEARTBEAT, peer_at
 
 
 def test_releases_are_compared_by_number():
-    releases = ["", "0.1.0", "1.9.0", "1.10.0", "2.0.0rc1", "2.0.0", "10.0.0"]
+    releases = ["", "0.1.0", "1.9.0", "1.10.0", "2", "2.0.0rc1", "2.0.0", "10.0.0"]
     assert [*filter(is_too_old, releases)] == ["0.1.0", "1.9.0", "1.10.0"]
 
 
