@@ -49,7 +49,7 @@ def test_ctrl_c_at_the_end_of_a_backup_does_not_claim_that_nothing_was_done(clus
         press_ctrl_c()
         return BackupInfo(1, 1, 1, 1, b"")
 
-    monkeypatch.setattr("raftkv.client.backup_file.make_backup", backup)
+    monkeypatch.setattr("raftkv.tools.shell.commands.backups.make_backup", backup)
     out = io.TextIOWrapper(io.BytesIO())
     shell = Shell(Client(cluster.addresses), out, as_json=False)
     with pytest.raises(KeyboardInterrupt):

@@ -27,7 +27,7 @@ def stand_in(monkeypatch, free_mib, path, file_size, breaks_off=False):
 
     client = Mock()
     client._cluster.leader().status.cluster_id = CLUSTER
-    monkeypatch.setattr("raftkv.client.backup_file.make_backup", download)
+    monkeypatch.setattr("raftkv.tools.shell.commands.backups.make_backup", download)
     monkeypatch.setattr("shutil.disk_usage", lambda _: (1 << 30, 0, free_mib << 20))
     monkeypatch.setattr("raftkv.tools.shell.commands.backup_space._node_beside", lambda *_: "node:1")
     return client

@@ -264,7 +264,7 @@ def test_backup_is_received_while_its_reader_pauses(run, client, monkeypatch):
         original(data)
 
     received = threading.Event()
-    monkeypatch.setattr(backup_file, "stream_backup", receive)
+    monkeypatch.setattr(backups, "stream_backup", receive)
     monkeypatch.setattr(backups, "_write_unbuffered", write_late)
     client.set("large", bytes(1_000_000))
     done = run("BACKUP", "--stdout")
