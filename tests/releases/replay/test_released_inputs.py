@@ -7,12 +7,10 @@ a refactoring changes the entries.
 import os
 import sys
 from contextlib import closing
-from pathlib import Path
 
 import pytest
 
 from raftkv.core.raft.types import Entry, EntryKind
-from tests.harness.replay import export
 from tests.harness.replay.comparison import Comparison
 from tests.harness.replay.outcomes import receive
 from tests.harness.replay.plugin import fail_for
@@ -27,11 +25,11 @@ GENERATED = "guards or random or agree or memory or copy"
 
 def export_logs(release, keywords, file):
     """Run the release's tests of the state machine, and return pytest's output."""
-    plugin = Path(export.__file__).read_text("utf-8")
-    (release / "export_logs.py").write_text(plugin.replace("tests.harness.replay", "tests.releases.replay"), "utf-8")
-    command = [sys.executable, "-m", "pytest", "-q", "--no-replay", "--assert=plain", "-p", "export_logs"]
+    plugin = "tests.harness.replay.export"
+    command = [sys.executable, "-m", "pytest", "-q", "--no-replay", "--assert=plain", "-p", plugin]
+    command += [f"--export-logs={file}", "-k", keywords, "tests/modules/core/state"]
     environment = {**os.environ, "PYTHONPATH": str(release), "RAFTKV_LONG_TESTS": "0", "PYTEST_ADDOPTS": ""}
-    done = run([*command, f"--export-logs={file}", "-k", keywords, "tests/state"], release, 800, env=environment)
+    done = run(command, release, 800, env=environment)
     # A released test may fail with a later Python or library, and nobody can fix it. Its entries still count.
     assert done.status in (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED), done.stdout + done.stderr
     return done.stdout

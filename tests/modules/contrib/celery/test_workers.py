@@ -201,9 +201,9 @@ def test_workers_of_both_releases_share_all_work_during_a_rolling_upgrade(worker
         now, cluster.program = cluster.program, [str(released)]
         cluster.start()
         url, gate = f"raftkv://{','.join(cluster.addresses)}", Gate(tmp_path / "gate", is_open=True)
-        with (released.parent / "tests/contrib/programs/celery_app.py").open("a") as source:
+        with (released.parent / "tests/modules/contrib/programs/celery_app.py").open("a") as source:
             source.write("import raftkv; print(raftkv.__file__)")
-        of_release = {"module": "tests.contrib.programs.celery_app", "PYTHONPATH": str(released.parent)}
+        of_release = {"module": "tests.modules.contrib.programs.celery_app", "PYTHONPATH": str(released.parent)}
         old = worker("-Q", "celery,old", name="old", RAFTKV_URL=url, TTL="30", **of_release)
         new = worker("-Q", "celery,new", name="new", RAFTKV_URL=url, TTL="30")
         assert str(released.parent) in old.output()
