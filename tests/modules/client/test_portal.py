@@ -110,6 +110,13 @@ def test_transactions_refuse_a_global_object_when_the_interpreter_exits(cluster)
     assert all(line.startswith("the interpreter is ending") for line in lines)
 
 
+def test_features_that_were_never_used_refuse_a_global_object_when_the_interpreter_exits(cluster):
+    uses = ['lock("a").acquire()', 'queue("a").put("b")', 'view("a/")["b"]', 'get_many(["a"])', "users.all()"]
+    calls = ", ".join(f"lambda: self.client.{use}" for use in uses)
+    lines = run(cluster, calls_in_finalizer("set", calls)).stdout.splitlines()
+    assert [line.partition(";")[0] for line in lines] == ["the interpreter is ending"] * len(uses)
+
+
 def test_transactions_work_until_the_client_is_closed_at_exit(cluster):
     run(cluster, write_at_exit("put"))
     assert cluster.machine.get(b"key") == b"the end"
