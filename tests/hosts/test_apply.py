@@ -158,6 +158,31 @@ def test_steps_of_the_manual_upgrade_the_last_release_and_go_back(cluster):
         assert are_new(cluster) == {False}
 
 
+@only_systemd
+def test_backup_before_an_upgrade_is_plain_although_the_unit_compresses(cluster):
+    cluster.set_up(size=1)
+    host = cluster[1]
+    cluster.call("SET colour blue")
+    host.run(r"""cd /etc/systemd/system; mkdir raftkv-backup.service.d
+        command=$(grep ^ExecStart= raftkv-backup.service)
+        printf '[Service]\nExecStart=\n%s --compress\n' "$command" >raftkv-backup.service.d/compress.conf
+        systemctl daemon-reload; raftkv-machine backup""")
+    compressed = host.run("raftkv-machine backups").split()[-1]
+    assert compressed.endswith(".raftkv.zst")
+
+    gather_wheels(cluster, this_tree())
+    with zipfile.ZipFile(cluster.admin.directory / "wheels" / this_tree().wheel.name, "a") as wheel:
+        wheel.writestr("raftkv/another_build.py", "")
+    [kept] = {*re.findall(r"/\S+before-upgrade\S*\.raftkv", apply(cluster, "--package wheels"))}
+    assert host.run(f"head -c 8 {kept}") == "RAFTSNAP"
+
+    host.run("raftkv-machine stop")
+    recover(host, f"--backup={compressed}")
+    host.run("raftkv-machine start")
+    cluster.admin.run("raftkv init --profile cluster/admin")
+    assert cluster.call("GET colour") == "blue\n"
+
+
 def test_only_node_returns_to_the_last_release_after_a_failed_restart(cluster):
     if cluster.form == "systemd":
         cluster.set_up(size=1, program=release(LAST_RELEASE))
