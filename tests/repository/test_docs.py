@@ -4,9 +4,11 @@ import ast
 import dataclasses
 import doctest
 import inspect
+import os
 import re
 import shutil
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -88,6 +90,32 @@ def test_python_examples_give_what_they_show(path, cluster, tmp_path, monkeypatc
     report: list[str] = []
     failed, _ = doctest.DocTestRunner(verbose=False).run(examples, out=report.append)
     assert not failed, "".join(report)
+
+
+@slow_test
+@pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="the page's commands are for root on Linux")
+def test_profiler_shows_the_code_of_a_busy_node_and_of_a_stopped_one(tmp_path):
+    page = (ROOT / "docs/operating/troubleshooting.md").read_text("utf-8")
+    attach, dump = re.findall(r"^\$ (.* profiling.sampling .*)$", page, re.MULTILINE)
+
+    def output_of(command):
+        done = run(["sh", "-c", f"pid={node.pid}; {command}"], tmp_path, 60)
+        assert done.status == 0, done.stderr
+        return done.stdout
+
+    with Cluster(tmp_path, 1, STEADY) as cluster, ThreadPoolExecutor() as pool:
+        cluster.start()
+        node = cluster.leader()
+        client = cluster.client()
+        table = pool.submit(output_of, attach)
+        while not table.done():
+            client.incr("counter")
+        assert re.search(r"^ +\d+/\d+ .*\.py:\d+", table.result(), re.MULTILINE)
+        node.pause()
+        stacks = output_of(dump)
+        node.resume()
+    assert "in Loop._run" in stacks
+    assert "in Futex.wait" in stacks
 
 
 def calls_in_examples(path: Path) -> set[str]:
