@@ -24,6 +24,9 @@ a RuntimeWarning. In code that runs before the cluster's set-up or after its end
 RuntimeError.
 """
 
+# pytest 8.4.0 and earlier evaluate the annotations of all fixtures, and would fail wherever raftkv is installed.
+from __future__ import annotations
+
 import os
 import re
 import sys

@@ -1,5 +1,6 @@
 """The pytest plugin, in runs of pytest that are processes of their own."""
 
+import inspect
 import os
 import re
 import signal
@@ -9,6 +10,7 @@ import textwrap
 
 import pytest
 
+from raftkv.testing import plugin
 from raftkv.testing.cluster import SETTINGS
 from tests.support.long_tests import LONG, long_test, slow_test
 from tests.support.processes import ROOT, wait_until
@@ -388,3 +390,7 @@ def test_client_without_addresses_reaches_only_the_cluster_of_the_test(project):
         """
     )
     assert " 2 passed" in out, out
+
+
+def test_annotations_of_the_fixtures_can_be_read_as_pytest_8_3_does():
+    assert "RaftCluster" in str(inspect.signature(plugin.raft_cluster.__wrapped__).return_annotation)
