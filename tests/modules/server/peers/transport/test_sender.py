@@ -61,6 +61,13 @@ def test_every_request_names_its_sender_and_recipient(bench: Bench) -> None:
         assert (later.sender, later.recipient, later.cluster_id, later.incarnation) == (1, 2, b"c" * 16, b"i" * 16)
 
 
+@pytest.fixture
+def earlier_version_supported(monkeypatch) -> None:
+    """Peers below the oldest supported version are refused before their operations matter."""
+    monkeypatch.setattr("raftkv.server.peers.transport.sender.OLDEST_PEER_VERSION", 10)
+
+
+@pytest.mark.usefixtures("earlier_version_supported")
 def test_peer_that_lacks_operations_of_the_log_gets_no_entries(bench: Bench) -> None:
     bench.needed_version = 11
     with peer_at(bench.address) as peer:
@@ -74,6 +81,7 @@ def test_peer_that_lacks_operations_of_the_log_gets_no_entries(bench: Bench) -> 
     assert "lacks operations" in bench.notes[0]
 
 
+@pytest.mark.usefixtures("earlier_version_supported")
 def test_version_from_an_earlier_term_is_checked_again_before_the_peer_is_called_outdated(bench: Bench) -> None:
     bench.needed_version = 11
     with peer_at(bench.address) as peer:

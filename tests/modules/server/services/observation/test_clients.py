@@ -48,7 +48,7 @@ def test_any_description_becomes_bounded_text():
 
 def test_only_calls_that_change_something_count_as_writes():
     writes = {kind_of_method(name) for name in CALLS} - READS
-    expected = {"lease_grant", "lease_keep_alive", "renew_leases"}
+    expected = {"lease_keep_alive", "renew_leases"}
     assert writes == expected, "add a new read to READS in raftkv/server/services/observation/subjects.py"
 
 
