@@ -6,6 +6,7 @@ from typing import Final
 
 MALFORMED: Final = (ValueError, TypeError, LookupError, AttributeError, RecursionError, struct.error)
 """What a decoder raises if its input has another shape than it expects."""
+_MAX_CHARACTER_BYTES: Final = 4
 
 
 def number(value: object) -> int:
@@ -25,3 +26,12 @@ def text(value: object) -> str:
 def bounded(text: str, max_bytes: int) -> str:
     """Return the beginning of the text as valid UTF-8."""
     return text[:max_bytes].encode(errors="backslashreplace")[:max_bytes].decode(errors="ignore")
+
+
+def mark_cut(text: str, max_bytes: int) -> str:
+    """Prepare a result of `bounded` for a reader: end it with an ellipsis if it may have been cut.
+
+    A record does not say whether it was. So a text that is long enough loses its last character in any case, which
+    makes the ellipsis true."""
+    may_be_cut = len(text.encode()) > max_bytes - _MAX_CHARACTER_BYTES
+    return f"{text[:-1]}…" if may_be_cut else text

@@ -1,5 +1,6 @@
 """Ranges of keys as the requests of etcd's API name them: `key` and `range_end`."""
 
+from codecs import getincrementaldecoder
 from typing import Final
 
 LARGE_DELETION: Final = 100
@@ -33,8 +34,10 @@ def describe_keys(key: bytes, end: bytes) -> str:
 def quoted(name: bytes) -> str:
     """Quote a key or a name for an error. Clients search errors for phrases, and split them at "; ". So spaces are
     escaped too: no key can pass for a part of the message."""
+    is_cut = len(name) > _SHOWN_BYTES
     try:
-        text = repr(name[:_SHOWN_BYTES].decode())
+        # Unless its input is final, the decoder leaves out a character that the cut has split.
+        text = repr(getincrementaldecoder("utf-8")().decode(name[:_SHOWN_BYTES], final=not is_cut))
     except UnicodeDecodeError:
         text = repr(name[:_SHOWN_BYTES])[1:]
-    return text.replace(" ", "\\x20") + "..." * (len(name) > _SHOWN_BYTES)
+    return text.replace(" ", "\\x20") + ("..." if is_cut else "")

@@ -10,6 +10,7 @@ from typing import Final
 from raftkv.client.coordination.schedules.schedule_status import ScheduleRun, ScheduleStatus
 from raftkv.client.errors import Error
 from raftkv.common.protocol.client_identity import as_text
+from raftkv.common.protocol.json_fields import mark_cut
 from raftkv.common.protocol.key_ranges import quoted
 from raftkv.common.protocol.lock_keys import SCHEDULE_RECORD
 from raftkv.common.protocol.schedule_records import FAILED, LOST, MAX_MESSAGE_BYTES, MISSED, OVERDUE
@@ -43,7 +44,7 @@ def show_run(run: ScheduleRun) -> str:
         text = f"sent {run.task} {place}" if run.outcome != FAILED else f"failed to send {run.task} {place}"
     else:
         text = f"began {place}, and {run.outcome} after {run.duration or 0:.1f} s"
-    return ": ".join(filter(None, (text, run.exception, run.message)))
+    return ": ".join(filter(None, (text, run.exception, mark_cut(run.message, MAX_MESSAGE_BYTES))))
 
 
 def _failed(view: ExaminedCluster, schedules: Sequence[ScheduleStatus]) -> Iterator[Finding]:

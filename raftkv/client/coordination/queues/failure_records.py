@@ -28,7 +28,7 @@ from raftkv.wire.etcd.kv_pb2 import KeyValue
 
 _TTL_S: Final = 30 * 24 * 3600
 _MAX_NAME_BYTES: Final = 200
-_MAX_MESSAGE_BYTES: Final = 1000
+MAX_MESSAGE_BYTES: Final = 1000
 _SUFFIXES: Final = re.compile(rb"(~[0-9]+)+")
 """What `with_revision` may have added to an id."""
 
@@ -56,7 +56,7 @@ async def write_record(
     """Record the failure of a job that this process has taken at the revision `taken_at`, and has just set aside. A
     str is the reason that `Job.fail` was given."""
     exception, message = (
-        ("", bounded(failure, _MAX_MESSAGE_BYTES)) if isinstance(failure, str) else describe_failure(failure)
+        ("", bounded(failure, MAX_MESSAGE_BYTES)) if isinstance(failure, str) else describe_failure(failure)
     )
     fields = {
         "time": time.time(),
@@ -104,7 +104,7 @@ def decode_record(value: bytes | None, create_revision: int) -> JobFailure | Non
                 process=bounded(str(fields["process"]), _MAX_NAME_BYTES),
                 attempts=int(fields["attempts"]),
                 exception=bounded(str(fields["exception"]), _MAX_NAME_BYTES),
-                message=bounded(str(fields["message"]), _MAX_MESSAGE_BYTES),
+                message=bounded(str(fields["message"]), MAX_MESSAGE_BYTES),
             )
     return None
 
@@ -124,7 +124,7 @@ def describe_failure(failure: BaseException | None) -> tuple[str, str]:
     """Return the beginnings of an exception's type and of its message, as records keep them."""
     if failure is None:
         return "", ""
-    return bounded(_name_of(type(failure)), _MAX_NAME_BYTES), bounded(_message_of(failure), _MAX_MESSAGE_BYTES)
+    return bounded(_name_of(type(failure)), _MAX_NAME_BYTES), bounded(_message_of(failure), MAX_MESSAGE_BYTES)
 
 
 def _name_of(kind: type[BaseException]) -> str:

@@ -2,6 +2,7 @@
 
 import json
 import re
+import threading
 from contextlib import closing, suppress
 
 import pytest
@@ -35,6 +36,33 @@ def test_doctor_finds_nothing_wrong_with_a_new_cluster(cluster, capfd):
 def test_url_may_follow_the_command_like_an_address(command, cluster, capfd):
     main([*command, f"raftkv://{cluster.addresses[0]}?timeout=60"])
     assert "3 of 3 members respond" in capfd.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("name", "shown"), [("注文" * 2, "'注文注文'"), ("注文" * 20, f"'{'注文' * 13}'...")], ids=["short", "long"]
+)
+def test_doctor_prints_a_japanese_name_as_text(cluster, capfd, name, shown):
+    with cluster.client() as client:
+        queue = client.queue(name, max_attempts=1)
+        queue.put(1)
+        queue.take().release()
+    main(["doctor", cluster.addresses[0]])
+    cluster.clear()
+    assert f"the queue {shown} has 1 failed job" in capfd.readouterr().out
+
+
+def test_doctor_marks_the_cut_in_a_long_exception(cluster, capfd):
+    stop = threading.Event()
+
+    def fail():
+        stop.set()
+        raise ValueError("é" * 2000)
+
+    with cluster.client() as client:
+        client.every("poll", 600, fail, stop=stop)
+    main(["doctor", cluster.addresses[0]])
+    cluster.clear()
+    assert f"ValueError: {'é' * 499}…\n" in capfd.readouterr().out
 
 
 def test_doctor_shows_what_each_member_has_measured(cluster):

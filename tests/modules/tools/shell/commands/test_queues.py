@@ -108,6 +108,15 @@ def test_failed_says_why_only_at_a_terminal(node, say, values, client, mail, tmp
     assert reason.endswith(rf", process {os.getpid()}: ValueError: two\nlines \x1b[2J")
 
 
+def test_failed_marks_the_cut_in_a_long_reason(node, client, mail, tmp_path):
+    mail.put("value", id="z")
+    mail.take().fail("x" * 2000)
+    command = [sys.executable, str(ROOT / "client.py"), *node.addresses, "FAILED", "mail"]
+    with Terminal(command, {}, str(tmp_path)) as terminal:
+        assert terminal.wait() == 0
+    assert terminal.shown.splitlines()[-1].endswith("xx…")
+
+
 def test_failed_retry_and_discard_work_without_access_to_the_records(monkeypatch):
     with RaftCluster(1, users={"ann": "secret"}) as cluster, cluster.client() as root:
         with_failed(root, "mail", "abc")
