@@ -24,6 +24,7 @@ from raftkv.common.rpc.errors import RpcError
 from raftkv.common.rpc.sockets.accounts import Account
 from raftkv.core.state.etcd.responses import LargeResponse
 from raftkv.server.api.http.session import HttpCaller, HttpRequest, Response
+from raftkv.server.services.failures import NO_PASSWORD
 from raftkv.server.services.host import RunInBackground
 from raftkv.wire.etcd import election_pb2, lock_pb2, rpc_pb2  # noqa: F401 (they register the methods' descriptions)
 
@@ -234,7 +235,8 @@ class _JsonCall(HttpCaller):
     def finish(self, code: StatusCode = StatusCode.OK, details: str = "", had_no_effect: bool = False) -> None:
         self.code = code
         number = code.value[0]
-        status = _HTTP_STATUSES.get(number, 500)
+        # This refusal has the code UNKNOWN, as in etcd. But the status 500 would report a fault of the node.
+        status = 400 if details == NO_PASSWORD.details else _HTTP_STATUSES.get(number, 500)
         if code is StatusCode.OK:
             self._begin()
             self._response.end()
