@@ -552,3 +552,185 @@ def test_locks_say_that_they_need_a_leader_and_return_with_it(client, cluster, n
     page.wait_for("raft.leader()?.serving")
     page.wait_for("document.querySelector('.locks').innerText.includes('printer')", seconds=10)
     page.wait_for("document.querySelector('#store > [role=alert]').textContent === ''", seconds=10)
+
+
+@long_test
+@pytest.mark.parametrize(("tab", "path"), [("Locks", "v3/lease/leases"), ("Usage", "usage.json")])
+def test_one_slow_response_does_not_delay_the_next_updates(visit, client, tab, path):
+    page = visit()
+    page.run(f"""const plain = fetch;
+        const now = performance.now.bind(performance);
+        window.fetch = (path, options) => {{
+            if (path.startsWith({path!r})) performance.now = () => now() + 20_000;
+            return plain(path, options);
+        }}; 0""")
+    click(page, tab)
+    wait_for_text(page, f".{tab.lower()}", "none")
+    with client.lock("printer"):
+        page.wait_for(f"document.querySelector('.{tab.lower()}').innerText.includes('printer')", seconds=10)
+
+
+@long_test
+def test_data_are_marked_as_old_while_the_node_is_paused_and_follow_after_it(cluster, client, new_page):
+    node = cluster.followers()[0]
+    page = open_page(new_page, node, expected_error="status of 50")
+    with client.lock("first", ttl=600):
+        click(page, "Locks")
+        wait_for_text(page, ".locks", "first")
+        node.pause()
+        wait_for_text(page, "#notice", "does not respond")
+        page.wait_for("document.querySelector('#store > .heading').innerText.includes('as of')", seconds=5)
+        node.resume()
+    with client.lock("second", ttl=600):
+        page.wait_for("document.querySelector('.locks').innerText.includes('second')", seconds=10)
+        page.wait_for("!document.querySelector('#store > .heading').innerText.includes('as of')", seconds=10)
+
+
+@slow_test
+def test_doctor_says_what_it_leaves_out(visit, client):
+    page = visit()
+    wait_for_text(page, "#health", "3 of 3 members respond")
+    assert "leave out queues, locks, schedules" in page.run("document.getElementById('health').innerText")
+
+
+@long_test
+@pytest.mark.parametrize("ending", ["", "z" * 100], ids=["at the end", "in the middle"])
+def test_long_names_that_differ_can_be_told_apart(visit, client, ending):
+    names = [f"{'n' * 300}{word}{ending}" for word in ("east", "west")]
+    for name in names:
+        client.queue(name).put(1)
+        client.lock(name, ttl=600).acquire()
+        client.set_quota(f"{name}/", "1 MiB")
+        stop = threading.Event()
+        client.every(f"s{name}", 600, stop.set, stop=stop)
+    page = visit()
+    places = {
+        "Keys": [".tree .key"],
+        "Locks": [".locks tbody th", ".of-lease"],
+        "Queues": [".queues tbody th"],
+        "Schedules": [".schedules tbody th"],
+        "Usage": [".usage > div:nth-of-type(1) tbody th", ".usage > div:nth-of-type(2) tbody th"],
+    }
+    for tab, selectors in places.items():
+        click(page, tab)
+        for selector in selectors:
+            whole = f"[...document.querySelectorAll('{selector}')].filter((e) => e.scrollWidth <= e.clientWidth)"
+            texts = f"{whole}.map((each) => each.textContent).join()"
+            page.wait_for(f"['east', 'west'].every((word) => {texts}.includes(word))", seconds=15)
+
+
+@slow_test
+@pytest.mark.parametrize("character", ["😀", "👩‍🔬"], ids=["surrogate pair", "sequence"])
+def test_beginning_of_a_long_value_ends_with_a_whole_character(visit, client, character):
+    client.set("key", "a" + character * 15_000)
+    page = visit()
+    click(page, "key", ".tree button")
+    wait_for_text(page, ".value", "This is the beginning")
+    assert page.run(f"document.querySelector('.value pre').textContent.endsWith({json.dumps(character)})")
+
+
+@slow_test
+def test_queue_says_that_its_only_job_has_expired(visit, client):
+    client.queue("mail").put(1, expires=1)
+    page = visit()
+    click(page, "Queues")
+    page.wait_for("document.querySelector('.queues tbody th').textContent === 'mail (1 expired)'", seconds=15)
+
+
+@slow_test
+def test_schedule_has_a_rounded_interval_a_marked_cut_and_labels_on_a_telephone(visit, client):
+    stop = threading.Event()
+
+    def fail():
+        stop.set()
+        raise ValueError("é" * 2000)
+
+    client.every("poll", 0.1 + 0.2, fail, stop=stop)
+    page = visit()
+    click(page, "Schedules")
+    wait_for_text(page, ".schedules", "ValueError")
+    cells = "[...document.querySelectorAll('.schedules td')]"
+    when, _, last_run, _ = page.run(f"{cells}.map((cell) => cell.textContent)")
+    assert when == "every 0.3 s"
+    assert last_run.endswith("éé…")
+    page.emulate(width=360, still=True)
+    labels = page.run(f"{cells}.map((cell) => getComputedStyle(cell, '::before').content)")
+    assert labels == ['"When"', '"Process"', '"Last run"', '"Next run"']
+
+
+def focus(page, text, selector="#store button"):
+    """Focus the first visible control whose text begins with this."""
+    found = f"[...document.querySelectorAll({selector!r})]"
+    found += f".find((each) => each.checkVisibility() && each.textContent.startsWith({json.dumps(text)}))"
+    page.wait_for(f"{found} ? ({found}.focus(), true) : false")
+
+
+def focused(page, selector):
+    """Return the text of the element that has the focus, or False unless it matches the selector."""
+    page.wait_for_frame()
+    return page.run(f"document.activeElement.matches({selector!r}) && document.activeElement.textContent")
+
+
+@slow_test
+@pytest.mark.parametrize(("tab", "selector", "count"), [("Keys", ".tree", 51), ("Queues", ".queues", 21)])
+def test_focus_stays_in_the_pager_on_the_last_page(visit, client, tab, selector, count):
+    for number in range(count):
+        client.queue(f"q{number:02}").put(1)
+    page = visit()
+    click(page, tab)
+    focus(page, "Next")
+    page.press("Enter")
+    wait_for_text(page, selector, f"q{count - 1}")
+    assert focused(page, f"{selector} .pager button") == "‹ Previous"  # noqa: RUF001
+
+
+@slow_test
+def test_focus_stays_in_a_value_and_its_history(visit, client):
+    for number in range(12):
+        client.set("key", f"v{number}")
+    page = visit()
+    click(page, "key", ".tree button")
+    focus(page, "Older values")
+    page.press("Enter")
+    wait_for_text(page, ".history", "v0")
+    assert focused(page, ".history details:last-child summary")
+
+    client.set("key", "new")
+    wait_for_text(page, ".history", "v11")
+    assert focused(page, ".history details:last-child summary")
+
+    focus(page, "new", ".value pre")
+    client.set("key", "x" * 30_000)
+    wait_for_text(page, ".value", "This is the beginning")
+    assert focused(page, ".value pre")
+
+    focus(page, "This is the beginning")
+    page.press("Enter")
+    assert focused(page, ".value pre") == "x" * 30_000
+
+
+@slow_test
+def test_focus_goes_to_the_next_key_when_its_key_is_deleted_but_not_after_the_reader_has_left(visit, client):
+    for key in "abcd":
+        client.set(key, "")
+    page = visit()
+    focus(page, "b", ".tree button")
+    client.delete("b")
+    wait_for_rows(page, ["a", "c", "d"])
+    assert focused(page, ".tree button") == "c"
+    page.run("document.activeElement.blur()")
+    client.delete("c")
+    wait_for_rows(page, ["a", "d"])
+    assert focused(page, "body")
+
+
+@slow_test
+def test_focus_stays_on_a_key_of_a_lease_when_the_table_changes(visit, client):
+    with client.lease(600) as lease, client.lease(600) as other:
+        client.put("first", "", lease=lease)
+        page = visit()
+        click(page, "Locks")
+        focus(page, "first")
+        client.put("second", "", lease=other)
+        wait_for_text(page, ".locks", "second")
+        assert focused(page, ".locks button") == "first"

@@ -34,6 +34,8 @@ SCRIPTS: Final = (
 the object `raft`."""
 _FURTHER: Final = {
     "node": (
+        "focus.js",
+        "login.js",
         "live.js",
         "store.css",
         "store.js",

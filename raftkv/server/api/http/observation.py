@@ -18,8 +18,9 @@ from functools import cache, partial
 from typing import Any, Final
 from urllib.parse import parse_qs
 
+from raftkv.common.protocol.json_fields import mark_cut
 from raftkv.common.protocol.member_call import Done
-from raftkv.common.protocol.schedule_records import Run
+from raftkv.common.protocol.schedule_records import MAX_MESSAGE_BYTES, Run
 from raftkv.common.rpc import StatusCode
 from raftkv.common.rpc.errors import RpcError
 from raftkv.core.state.pauses import join_slowly
@@ -97,8 +98,10 @@ class Observation:
             self._respond_later(response, lambda: self._diagnose().add_done_callback(respond))
 
     def _show_moment(self, request: HttpRequest, response: Response) -> None:
-        if not self._admit(request, response):
+        if (caller := self._admit(request, response)) is None:
             return
+        # Without authentication a token is ignored, so only this header tells a page that its login is over.
+        headers = (*_NOT_KEPT, ("Raftkv-Authentication", "off" if caller.is_unchecked else "on"))
         try:
             asked = parse_query(request.query)
         except ValueError:
@@ -107,7 +110,7 @@ class Observation:
 
         def respond() -> None:
             moment = self._observer.moment(*asked)
-            response.respond(200, _as_json(moment), headers=_NOT_KEPT)
+            response.respond(200, _as_json(moment), headers=headers)
 
         self._respond_later(response, respond)  # `moment` may wait for the other members
 
@@ -200,6 +203,7 @@ def _encode_lock(lock: LockClients) -> bytes:
 def _describe_schedule(schedule: wire.Schedule) -> dict[str, Any]:
     plain = "kind", "expression", "timezone", "interval", "state", "running_since", "next_due"
     run = {field: getattr(schedule.last_run, field) for field in Run._fields}
+    run["message"] = mark_cut(run["message"], MAX_MESSAGE_BYTES)
     return {
         "name": b64encode(schedule.name).decode(),
         **{field: getattr(schedule, field) for field in plain},
@@ -211,7 +215,13 @@ def _describe_schedule(schedule: wire.Schedule) -> dict[str, Any]:
 def _describe_queue(queue: wire.QueuesResponse.Queue) -> dict[str, Any]:
     counts = {state: getattr(queue, state) for state in ("waiting", "running", "delayed", "failed", "is_paused")}
     holds = [{"process": b64encode(hold.process).decode(), "held": hold.held_ms / 1000} for hold in queue.health.holds]
-    return {"name": b64encode(queue.name).decode(), **counts, "oldest_age": queue.oldest_age_ms / 1000, "holds": holds}
+    return {
+        "name": b64encode(queue.name).decode(),
+        **counts,
+        "expired": queue.health.expired,
+        "oldest_age": queue.oldest_age_ms / 1000,
+        "holds": holds,
+    }
 
 
 def _describe_usage(usage: wire.UsageResponse) -> dict[str, Any]:

@@ -7,7 +7,9 @@
   const place = document.getElementById("health");
   const summary = element("span", { class: "scale" });
   const findings = element("ul", { class: "findings" });
-  place.append(element("h2", {}, "Doctor", " ", summary), findings);
+  // All users share the node's report, so it has no findings that depend on the right to read keys.
+  const scope = element("p", { class: "scale" }, "These checks leave out queues, locks, schedules and clients. The command DOCTOR includes them.");
+  place.append(element("h2", {}, "Doctor", " ", summary), findings, scope);
   place.hidden = true;
   let askedAt = -Infinity;
   let isAsking = false;
@@ -47,7 +49,7 @@
   const draw = (report) => {
     setText(summary, report.summary);
     raft.diagnose(report.findings ?? []);
-    redraw(findings, report.findings, () => (report.findings?.length === 0 ? [element("li", { class: "well" }, "All is well.")] : groupByAdvice(report.findings ?? []).map(drawGroup)));
+    redraw(findings, report.findings, () => (report.findings?.length === 0 ? [element("li", { class: "well" }, "All is well with the members.")] : groupByAdvice(report.findings ?? []).map(drawGroup)));
   };
 
   const ask = async () => {

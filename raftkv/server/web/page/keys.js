@@ -57,10 +57,9 @@
     }
 
     makeRow({ path, count }) {
-      const name = store.short(path.slice(this.known) || path, NAME_MAX);
-      const row = { path, note: element("span", { class: "scale" }), folder: null };
+      const row = { path, name: path.slice(this.known) || path, label: element("span", { class: "key" }), note: element("span", { class: "scale" }), folder: null };
       const choose = () => (count ? this.toggle(row) : selectKey(path), store.refresh(), drawSelection());
-      row.button = element("button", { type: "button", title: name, "aria-expanded": count && "false", onclick: choose }, element("span", { class: "key" }, name), row.note);
+      row.button = element("button", { type: "button", "aria-expanded": count && "false", onclick: choose }, row.label, row.note);
       row.item = element("li", {}, row.button);
       if (!count) keyOfButton.set(row.button, path);
       return row;
@@ -77,9 +76,11 @@
       const isFirst = !this.rows.size;
       const rows = new Map(found.slice(0, PAGE_ROWS).map((each) => [each.path, this.rows.get(each.path) ?? this.makeRow(each)]));
       for (const [path, row] of this.rows) if (!rows.has(path)) row.item.remove();
+      const labelOf = store.labelsOf([...rows.values()].map(({ name }) => name), NAME_MAX);
       // Rows that stay are not moved, so they keep the focus.
-      [...rows.values()].forEach(({ item, note }, n) => {
+      [...rows.values()].forEach(({ item, name, label, note }, n) => {
         if (this.list.children[n] !== item) this.list.insertBefore(item, this.list.children[n] ?? null);
+        setText(label, labelOf(name));
         setText(note, found[n].count?.toLocaleString() ?? (found[n].lease ? "lease" : ""));
       });
       [this.rows, this.next] = [rows, found[PAGE_ROWS]?.path ?? null];

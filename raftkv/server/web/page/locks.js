@@ -3,7 +3,7 @@
 "use strict";
 (() => {
   const { element, setText, redraw, store } = raft;
-  const { makeTable, pageOf, short } = store;
+  const { makeTable, pageOf, short, labelsOf } = store;
   const SEARCHED_AT_ONCE = 100; // leases in one update, besides those that are shown
   const CALLS_AT_ONCE = 3; // a browser has six connections, which the picture of the cluster needs too
   const KEYS_SHOWN = 3;
@@ -12,6 +12,7 @@
 
   /** id -> {id, ttl, left, askedAt, keys, keyCount, names, process, state, isDenied, listedAt} */
   let leases = new Map();
+  let examinedWith = null; // the user's rights, which decide what `leases` knows
 
   const eachOf = async (items, work) => {
     const rest = items.values();
@@ -63,29 +64,29 @@
   const leaseTable = makeTable("Leases", ["Lease", "Keys", "Time left"]);
 
   const cell = (...content) => element("td", {}, content);
-  const timeCell = (id) => element("td", { class: "left", "data-lease": id });
+  const timeCell = (id) => element("td", { class: "left", "data-label": "Time left", "data-lease": id });
   const processOf = (id) => leases.get(id)?.process;
   const drawProcess = (id) => (processOf(id) ? element("span", { class: "process" }, store.nameOf(processOf(id)), " ") : null);
-  const keyButton = (key) => element("button", { type: "button", class: "link", onclick: () => store.showKey(key) }, short(key));
+  const keyButton = (key, label) => element("button", { type: "button", class: "link", onclick: () => store.showKey(key) }, label);
 
-  const lockRows = ({ name, kind, verb, clients, count }) => [
+  const lockRows = ({ kind, verb, clients, count }, label) => [
     ...clients.map(({ lease, value, place }, n) =>
       element(
         "tr",
         { class: n ? "further" : "" },
-        element("th", { scope: "row" }, n ? element("span", { class: "hidden" }, short(name)) : [short(name), " ", element("span", { class: "scale" }, kind)]),
+        element("th", { scope: "row" }, n ? element("span", { class: "hidden" }, label) : [label, " ", element("span", { class: "scale" }, kind)]),
         cell(drawProcess(lease), element("code", {}, lease ? store.leaseName(lease) : "none")),
         element("td", { class: place ? "waits" : "holds" }, place ? `waits (${place})` : verb),
-        cell(short(atob(value))),
+        element("td", { "data-label": "Value" }, value ? short(atob(value)) : null),
         timeCell(lease),
       ),
     ),
     ...(count > clients.length ? [element("tr", { class: "further" }, cell(), element("td", { colspan: 4, class: "waits" }, `and ${store.counted(count - clients.length, "more client")}`))] : []),
   ];
 
-  const leaseRow = ({ id, keys = [], keyCount = 0, isDenied }) => {
+  const leaseRow = ({ id, keys = [], keyCount = 0, isDenied }, labelOf) => {
     const words = isDenied ? `not all readable for ${raft.user}` : keyCount > keys.length ? `and ${(keyCount - keys.length).toLocaleString()} more` : keyCount ? "" : "none";
-    const keysCell = element("td", { class: "of-lease" }, keys.map(keyButton), element("span", { class: "scale" }, words));
+    const keysCell = element("td", { class: "of-lease", "data-label": "Keys" }, keys.map((key) => keyButton(key, labelOf(key))), element("span", { class: "scale" }, words));
     return element("tr", {}, element("th", { scope: "row" }, drawProcess(id), element("code", {}, store.leaseName(id))), keysCell, timeCell(id));
   };
 
@@ -105,7 +106,9 @@
     }
   };
 
-  const update = async (state) => {
+  const update = async (state, rights) => {
+    if (rights !== examinedWith) leases = new Map();
+    examinedWith = rights;
     const hasLeader = Boolean(raft.leader());
     noLeader.hidden = hasLeader;
     for (const table of [lockTable, leaseTable]) table.content.hidden = !hasLeader;
@@ -129,8 +132,10 @@
     const others = omitted ? `, apart from ${Number(omitted).toLocaleString()} keys with a time to live` : "";
     setText(leaseTable.note, `${ids.length ? ids.length.toLocaleString() : "none"}${others}`);
     const processes = [...locks.values()].map(({ clients }) => clients.map(({ lease }) => processOf(lease)));
-    redraw(lockTable.body, [...locks.values(), processes], () => [...locks.values()].flatMap(lockRows));
-    redraw(leaseTable.body, shown.map(({ id, keys, keyCount, isDenied }) => [id, keys, keyCount, isDenied, processOf(id)]), () => shown.map(leaseRow));
+    const lockLabelOf = labelsOf([...locks.values()].map(({ name }) => name));
+    const keyLabelOf = labelsOf(shown.flatMap(({ keys = [] }) => keys));
+    redraw(lockTable.body, [...locks.values(), processes], () => [...locks.values()].flatMap((lock) => lockRows(lock, lockLabelOf(lock.name))));
+    redraw(leaseTable.body, shown.map(({ id, keys, keyCount, isDenied }) => [id, keys, keyCount, isDenied, processOf(id)]), () => shown.map((lease) => leaseRow(lease, keyLabelOf)));
     drawTimes();
   };
 

@@ -6,13 +6,21 @@
   const table = store.makeTable("Queues", ["Name", "Waiting", "Running", "Delayed", "Failed", "Oldest", "Longest hold"]);
   const advice = element("p", { class: "scale" });
 
-  /** The rows are made only if the names or the pauses change: a row that is drawn anew loses the selected text. */
+  const remarksOn = ({ is_paused, expired }) => {
+    const remarks = [is_paused && "paused", expired && `${expired.toLocaleString()} expired`].filter(Boolean);
+    return remarks.length ? ` (${remarks.join(", ")})` : "";
+  };
+
+  /** The rows are made only if the names change: a row that is drawn anew loses the selected text. */
   const draw = (queues) => {
     const shown = store.pageOf(table, queues);
-    const row = ({ name, is_paused }) => element("tr", {}, element("th", { scope: "row" }, store.short(atob(name)), is_paused ? " (paused)" : ""), [...COUNTS, "oldest", "hold"].map(() => element("td")));
-    raft.redraw(table.body, shown.map(({ name, is_paused }) => `${name} ${is_paused}`), () => shown.map(row));
+    const names = shown.map(({ name }) => atob(name));
+    const labelOf = store.labelsOf(names);
+    const row = (name) => element("tr", {}, element("th", { scope: "row" }, labelOf(name), element("span")), [...COUNTS, "oldest", "hold"].map(() => element("td")));
+    raft.redraw(table.body, names, () => names.map(row));
     shown.forEach((queue, n) => {
-      const [, ...cells] = table.body.rows[n].cells;
+      const [head, ...cells] = table.body.rows[n].cells;
+      setText(head.lastChild, remarksOn(queue));
       const age = queue.waiting ? store.duration(Math.floor(queue.oldest_age)) : "";
       const [hold = ""] = queue.holds.map(({ process, held }) => `held for ${store.duration(Math.floor(held))} by ${process ? store.nameOf(atob(process)) : "an unknown process"}`);
       [...COUNTS.map((count) => queue[count].toLocaleString()), age, hold].forEach((text, column) => setText(cells[column], text));

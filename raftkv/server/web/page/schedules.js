@@ -2,14 +2,15 @@
 "use strict";
 (() => {
   const { element, setText, redraw, store } = raft;
-  const table = store.makeTable("Schedules", ["Name", "When", "Process", "Last run", "Next run"]);
+  const COLUMNS = ["When", "Process", "Last run", "Next run"];
+  const table = store.makeTable("Schedules", ["Name", ...COLUMNS]);
   const advice = element("p", { class: "scale" });
 
   const timeOf = (seconds) => `${new Date(1000 * seconds).toISOString().slice(0, 19).replace("T", " ")} UTC`;
   const hasFailed = ({ last_run }) => ["failed", "lost"].includes(last_run?.outcome);
 
   const whenOf = ({ kind, expression, timezone, interval }) => {
-    if (kind === "every") return `every ${interval} s`;
+    if (kind === "every") return `every ${Number(interval.toPrecision(10))} s`;
     return `${kind === "beat" ? "Celery beat" : expression} (${timezone})`;
   };
 
@@ -31,8 +32,10 @@
   /** The rows are made only if the names change: a row that is drawn anew loses the selected text. */
   const draw = (schedules) => {
     const shown = store.pageOf(table, schedules);
-    const row = (schedule) => element("tr", {}, element("th", { scope: "row" }, store.short(atob(schedule.name))), textsOf(schedule).map(() => element("td")));
-    redraw(table.body, shown.map(({ name }) => name), () => shown.map(row));
+    const names = shown.map(({ name }) => atob(name));
+    const labelOf = store.labelsOf(names);
+    const row = (name) => element("tr", {}, element("th", { scope: "row" }, labelOf(name)), COLUMNS.map((column) => element("td", { "data-label": column })));
+    redraw(table.body, names, () => names.map(row));
     shown.forEach((schedule, n) => {
       const [, ...cells] = table.body.rows[n].cells;
       textsOf(schedule).forEach((text, column) => setText(cells[column], text));

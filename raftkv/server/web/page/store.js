@@ -5,9 +5,11 @@
   const { element, setText } = raft;
   const INTERVAL_MS = 1000;
   const REST_FACTOR = 4; // after a slow update the page rests so many times as long, to leave the node to its clients
+  const OLD_MS = 3000; // older data are shown with their time
   const TIMEOUT_MS = 30_000;
   const RIGHTS_KEPT_MS = 5000;
   const PAGE_ROWS = 20;
+  const ENDING_BYTES = 24;
   const PERMISSION_DENIED = 7;
   const EVERYTHING = [["\0", null]];
 
@@ -33,12 +35,25 @@
     return textOf(plain)?.replace(/\p{C}/gu, (letter) => escaped(bytesOf(letter))) ?? plain.replace(/[^ -~]/g, escaped);
   };
 
-  /** Like `nameOf`, for at most `limit` bytes and an ellipsis. It splits no character, since the rest would not be UTF-8. */
-  const short = (bytes, limit = 80) => {
-    if (bytes.length <= limit) return nameOf(bytes);
-    let end = limit;
-    while (end > limit - 3 && /[\x80-\xbf]/.test(bytes[end])) end--;
-    return `${nameOf(bytes.slice(0, end))}…`;
+  /** Where the character begins that has the byte at this position. A split character would not be UTF-8. */
+  const startOfCharacter = (bytes, position) => {
+    let start = position;
+    while (start > position - 3 && /[\x80-\xbf]/.test(bytes[start])) start--;
+    return start;
+  };
+
+  /** Like `nameOf`, for at most `limit` bytes and an ellipsis. */
+  const short = (bytes, limit = 80) => (bytes.length <= limit ? nameOf(bytes) : `${nameOf(bytes.slice(0, startOfCharacter(bytes, limit)))}…`);
+
+  /**
+   * Returns a function that gives the text for one of these names, which are shown together. A long name loses its
+   * middle, unless it would then look like another one.
+   */
+  const labelsOf = (names, limit = 80) => {
+    const abridged = (name) =>
+      name.length <= limit + ENDING_BYTES ? nameOf(name) : short(name, limit) + nameOf(name.slice(startOfCharacter(name, name.length - ENDING_BYTES)));
+    const alike = Map.groupBy(new Set(names), abridged);
+    return (name) => (alike.get(abridged(name)).length > 1 ? nameOf(name) : abridged(name));
   };
 
   /** The reverse of `nameOf`. */
@@ -132,6 +147,29 @@
   let shown = null;
   let timer = 0;
   let isAdmitted = false;
+  let revision = 0;
+
+  /**
+   * Returns a function that tells how long to rest after work that began at `started`. Only work that is slow twice in
+   * a row earns a long rest: a node that was paused is slow once, and is not busy.
+   */
+  const pacer = (factor) => {
+    let previous = 0;
+    return (started) => {
+      const duration = performance.now() - started;
+      const rest = factor * Math.min(duration, previous);
+      previous = duration;
+      return rest;
+    };
+  };
+  const restAfter = pacer(REST_FACTOR);
+
+  const drawStanding = () => {
+    const { readAt } = shown;
+    const isOld = Date.now() - readAt > OLD_MS;
+    standing.classList.toggle("old", isOld);
+    setText(standing, isOld ? `this node's copy, as of ${new Date(readAt).toLocaleTimeString([], { hourCycle: "h23" })}` : revision ? `this node's copy, at revision ${revision}` : "");
+  };
 
   /** Asks at once and then regularly, but not while the page can't be seen. A watch would bring every write of a busy cluster. */
   const refresh = async () => {
@@ -141,16 +179,20 @@
     try {
       await followRights();
       const [part] = readable;
-      const revision = part ? (await read({ key: btoa(part[0]), count_only: true })).revision : 0;
-      setText(standing, revision ? `this node's copy, at revision ${revision}` : "");
-      await shown.update(`${revision} ${readable}`);
+      const rights = JSON.stringify(readable);
+      const panel = shown;
+      revision = part ? (await read({ key: btoa(part[0]), count_only: true })).revision : 0;
+      const readAt = await panel.update(`${revision} ${rights}`, rights);
+      if (own !== update) return;
+      panel.readAt = Number.isFinite(readAt) ? readAt : Date.now();
       setText(problem, "");
     } catch (error) {
       if (own !== update) return;
       if (error.isDenied) readable = null;
       setText(problem, `Not up to date: ${error.message}.`);
     }
-    if (own === update) timer = setTimeout(refresh, Math.max(INTERVAL_MS, REST_FACTOR * (performance.now() - started)));
+    drawStanding();
+    timer = setTimeout(refresh, Math.max(INTERVAL_MS, restAfter(started)));
   };
 
   const show = (panel) => {
@@ -165,7 +207,12 @@
   const admit = (isAllowed) => {
     if (isAllowed === isAdmitted) return;
     [isAdmitted, readable, place.hidden] = [isAllowed, null, !isAllowed];
-    for (const panel of panels) panel.clear();
+    revision = 0;
+    for (const text of [standing, problem]) setText(text, "");
+    for (const panel of panels) {
+      panel.readAt = undefined;
+      panel.clear();
+    }
     refresh();
   };
   place.hidden = true;
@@ -176,6 +223,11 @@
     leadership = `${leader?.id} ${leader?.serving}`;
     if (!isAdmitted) admit(true);
     else if (leadership !== before) refresh(); // a call may wait for the old leader, or rest after its timeout
+    drawStanding();
+  });
+  raft.on("lost", () => {
+    leadership = ""; // so that the node's return causes an update
+    drawStanding();
   });
   raft.on("logout", () => admit(false));
   document.addEventListener("visibilitychange", refresh);
@@ -214,6 +266,8 @@
     makeTable,
     pageOf,
     short,
+    labelsOf,
+    pacer,
     isLimited: () => readable !== EVERYTHING,
 
     /** A lease's id in hexadecimal, as etcdctl and the keys of locks have it. */
@@ -229,8 +283,9 @@
     counted: (count, noun) => `${count.toLocaleString()} ${noun}${count === 1 ? "" : "s"}`,
 
     /**
-     * Adds a tab, and returns a function that shows it. `update(state)` reads and draws; `state` changes when the keys
-     * or the user's rights do. `clear` forgets all that the user has seen.
+     * Adds a tab, and returns a function that shows it. `update(state, rights)` reads and draws. `rights` changes when
+     * the user's rights do, and `state` also when the keys do. If `update` draws data that it has read earlier, it
+     * returns that time, by `Date.now()`. `clear` forgets all that the user has seen.
      */
     addPanel(title, content, update, clear) {
       const panel = { content, update, clear, tab: element("button", { type: "button", onclick: () => show(panel) }, title) };

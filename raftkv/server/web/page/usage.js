@@ -8,7 +8,10 @@
   const path = element("p", { class: "path" });
   let prefix = "";
   let usage = null;
+  let readAt = 0;
+  let readWith = null; // the user's rights at that time
   let keptUntil = 0;
+  const restAfter = store.pacer(REST_FACTOR);
 
   const sizeOf = (bytes) => {
     const power = Math.min(4, Math.floor(Math.log2(Math.max(bytes, 1)) / 10));
@@ -24,8 +27,16 @@
   /** The rows are made only if the names change: a row that is drawn anew loses the focus. */
   const fill = (table, rows) => {
     const shown = store.pageOf(table, rows);
-    const row = ({ name, text, opens }) =>
-      element("tr", {}, element("th", { scope: "row" }, opens ? link(name, text) : text), element("td", {}, element("progress", { "aria-label": text })), element("td"), element("td"));
+    const labelOf = store.labelsOf(shown.map(({ title }) => title));
+    const row = ({ name, title, opens }) =>
+      element(
+        "tr",
+        {},
+        element("th", { scope: "row" }, opens ? link(name, labelOf(title)) : labelOf(title)),
+        element("td", {}, element("progress", { "aria-label": labelOf(title) })),
+        element("td", { "data-label": table === parts ? "Keys" : "When full" }),
+        element("td", { "data-label": "Size" }),
+      );
     raft.redraw(table.body, [prefix, ...shown.map(({ name }) => name)], () => shown.map(row));
     shown.forEach(({ share, isTight = false, texts }, n) => {
       const [, bar, ...cells] = table.body.rows[n].cells;
@@ -37,18 +48,20 @@
 
   const partRow = ({ name: encoded, keys, size }) => {
     const name = atob(encoded);
-    const text = store.short(name.slice(prefix.length) || name);
-    return { name, text, opens: name !== prefix && /[/:]$/.test(name), share: size / usage.size, texts: [keys.toLocaleString(), sizeOf(size)] };
+    const title = name.slice(prefix.length) || name;
+    return { name, title, opens: name !== prefix && /[/:]$/.test(name), share: size / usage.size, texts: [keys.toLocaleString(), sizeOf(size)] };
   };
 
   const quotaRow = ({ prefix: encoded, size, max_bytes: limit, evict }) => {
     const [name, share] = [atob(encoded), size / limit];
-    return { name, text: store.short(name), opens: true, share, isTight: !evict && share > 0.8, texts: [evict ? "evicts" : "refuses", `${sizeOf(size)} of ${sizeOf(limit)}`] };
+    return { name, title: name, opens: true, share, isTight: !evict && share > 0.8, texts: [evict ? "evicts" : "refuses", `${sizeOf(size)} of ${sizeOf(limit)}`] };
   };
 
   const draw = () => {
     const hadFocus = content.contains(document.activeElement);
-    const steps = [...prefix.matchAll(/[^/:]*[/:]|[^/:]+/g)].map((found) => link(prefix.slice(0, found.index) + found[0], store.short(found[0])));
+    const found = [...prefix.matchAll(/[^/:]*[/:]|[^/:]+/g)];
+    const labelOf = store.labelsOf(found.map(([step]) => step));
+    const steps = found.map(({ 0: step, index }) => link(prefix.slice(0, index) + step, labelOf(step)));
     raft.redraw(path, [prefix], () => [link("", "All keys"), ...steps]);
     setText(parts.note, usage ? `${store.counted(usage.keys, "key")}, ${sizeOf(usage.size)}${store.isLimited() ? ` that ${raft.user} may read` : ""}` : "");
     setText(quotas.note, usage && !usage.quotas.length ? "none" : "");
@@ -58,13 +71,15 @@
     if (hadFocus && !content.contains(document.activeElement)) path.lastElementChild.focus();
   };
 
-  const update = async () => {
+  const update = async (_, rights) => {
     const started = performance.now();
-    if (!usage || started >= keptUntil) {
+    if (!usage || started >= keptUntil || rights !== readWith) {
       usage = await store.ask(`usage.json?prefix=${prefix.replace(/[^]/g, (byte) => `%${store.hex(byte)}`)}`);
-      keptUntil = started + REST_FACTOR * (performance.now() - started);
+      [readAt, readWith] = [Date.now(), rights];
+      keptUntil = started + restAfter(started);
     }
     draw();
+    return readAt;
   };
 
   const content = element("div", { class: "usage" }, path, parts.content, quotas.content);

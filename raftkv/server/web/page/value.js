@@ -40,10 +40,17 @@
     return isJson(text) ? ["JSON", laidOut(text)] : ["text", text];
   };
 
+  /** The beginning of a long text. It ends between two characters, although one may consist of many code units. */
+  const beginningOf = (text) => {
+    if (text.length <= LETTERS_AT_FIRST) return text;
+    const { index } = new Intl.Segmenter().segment(text).containing(LETTERS_AT_FIRST);
+    return text.slice(0, index || LETTERS_AT_FIRST);
+  };
+
   const drawValue = (bytes) => {
     if (!bytes) return [element("p", { class: "scale" }, "The value is empty.")];
     const [form, text] = formOf(bytes);
-    const box = element("pre", { tabindex: 0, class: form }, text.slice(0, LETTERS_AT_FIRST));
+    const box = element("pre", { tabindex: 0, class: form }, beginningOf(text));
     const showAll = () => {
       box.textContent = text;
       all.remove();
