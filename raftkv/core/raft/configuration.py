@@ -13,8 +13,9 @@ docs/maintaining/formats.md has the encoded form, which is the same in the log, 
 
 import re
 from bisect import bisect_right
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Set
 from dataclasses import dataclass, replace
+from itertools import pairwise
 from operator import itemgetter
 from typing import Final
 
@@ -221,6 +222,31 @@ def _added(configuration: Configuration, member: int, address: str, is_held: boo
     )
 
 
+def differences(old: Configuration, new: Configuration) -> dict[str, list[int]]:
+    """Return the members that an entry changes, by the kind of change. Kinds without members are left out.
+
+    If `old` is empty, as at the first entry that a joining member gets, only `members` can be told.
+    """
+    if not old.members:
+        return {"members": sorted(new.members)}
+    stayed = old.members & new.members
+    rebound = {member for member in old.voters & new.voters if old.incarnation_of(member) != new.incarnation_of(member)}
+    suspended = {member for member in rebound if new.incarnation_of(member) == LOST_INCARNATION}
+    restored = {member for member in rebound if old.incarnation_of(member) == LOST_INCARNATION}
+    found: dict[str, Set[int]] = {
+        "added": new.members - old.members,
+        "promoted": new.voters - old.voters,
+        "removed": old.members - new.members,
+        "suspended": suspended,
+        "restored": restored,
+        "bound": {member for member in rebound - restored if not new.is_vacant(member)},
+        "moved": {
+            member for member in old.addresses.keys() & stayed if new.addresses.get(member) != old.addresses[member]
+        },
+    }
+    return {kind: sorted(members) for kind, members in found.items() if members}
+
+
 # ---- the history -----------------------------------------------------------------------------------------------------
 
 
@@ -256,6 +282,11 @@ class Configurations:
     def count_after(self, index: int) -> int:
         """How many entries after `index` hold a configuration."""
         return len(self._history) - self._count_up_to(index)
+
+    def changes_after(self, index: int) -> list[tuple[int, dict[str, list[int]]]]:
+        """The index and the `differences` of each configuration after this entry."""
+        history = self._history[self._count_up_to(index) - 1 :]
+        return [(at, differences(old, new)) for (_, old), (at, new) in pairwise(history)]
 
     def append(self, entries: Iterable[Entry]) -> bool:
         """Add the configurations in these new entries of the log. Returns whether there were any."""

@@ -285,6 +285,7 @@ class Raft(Member):
     def snapshot_saved(self, index: int) -> None:
         """Call this when the storage has adopted this member's own snapshot of the entries up to `index`."""
         self.log.configurations.compact(index)
+        self.report("snapshot saved", index=index)
 
     def can_wait(self, message: Message) -> bool:
         """Whether the driver may process the message later, together with the next input.

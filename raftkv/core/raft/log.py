@@ -220,7 +220,11 @@ class Log:
         self._tail.extend(entries)
         self.last_index = entries[-1].index
         if self.configurations.append(entries):
-            self.on_event("configuration", index=self.configurations.latest_index)
+            self._report_configurations(entries[0].index)
+
+    def _report_configurations(self, first: int) -> None:
+        for index, changes in self.configurations.changes_after(first - 1):
+            self.on_event("configuration", index=index, **changes)
 
     def merge(self, entries: Sequence[Entry]) -> None:
         """Add a leader's entries, which follow an entry that this log holds.
@@ -255,7 +259,7 @@ class Log:
         self.last_index = entries[-1].index
         self.configurations.truncate(index)
         if self.configurations.append(entries):
-            self.on_event("configuration", index=self.configurations.latest_index)
+            self._report_configurations(index)
 
     @property
     def committed_configuration(self) -> tuple[int, Configuration]:

@@ -19,6 +19,7 @@ EVENT_KINDS: Final = {
     "serving": "has committed an entry of its own term, so it serves",
     "rejection": "rejects entries of `peer`: its own log lacks the entry before them",
     "truncation": "deletes entries that conflict with the leader's",
+    "snapshot saved": "saves a snapshot, which replaces old entries",
     "snapshot sent": "sends a snapshot to `peer`",
     "snapshot installed": "replaces its log by the snapshot of `peer`",
     "transfer": "asks `peer` to take over the leadership",
@@ -26,6 +27,7 @@ EVENT_KINDS: Final = {
     # Events from outside the algorithm. Of these, a node itself reports only `start`.
     "start": "starts, with what its disk has",
     "crash": "crashes",
+    "wipe": "loses its disk, with its term, vote and log",
     "stop": "is stopped",
     "pause": "is paused",
     "resume": "runs again after a pause",
@@ -81,7 +83,7 @@ class ObservedMember(TypedDict):
     role: str
     """leader, follower, candidate or pre-candidate"""
     membership: str
-    """voter, learner or none"""
+    """voter, learner, or none if the member has been removed."""
     term: int
     voted_for: int
     """The member that it has voted for in this term, or 0."""

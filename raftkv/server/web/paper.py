@@ -44,6 +44,7 @@ EVENTS: Final = {
     "truncation": _Explained(
         ("AppendEntries 3", "State Machine Safety"), ("raft.log.Log.merge", "raft.log.Log._replace")
     ),
+    "snapshot saved": _Explained(("Snapshots",), ("replica.snapshots.Snapshots.saved",)),
     "snapshot sent": _Explained(("Snapshots for followers",), ("raft.replication._send_snapshot",)),
     "snapshot installed": _Explained(
         ("InstallSnapshot 7 and 8", "InstallSnapshot 6"),
@@ -58,6 +59,7 @@ EVENTS: Final = {
     ),
     "start": _Explained(("Persistent state", "Followers 1"), ("raft.member.Member.__init__",)),
     "crash": _Explained(("Persistent state", "Crashed followers", "Followers 2")),
+    "wipe": _Explained(("Persistent state", "Majorities overlap"), ("raft.incarnations.review_incarnations",)),
     "stop": _Explained(("Persistent state", "Crashed followers", "Followers 2")),
     "pause": _Explained(("Followers 2", "Leases", "ReadIndex")),
     "resume": _Explained(("All servers 2", "CheckQuorum", "Leases")),

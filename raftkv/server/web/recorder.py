@@ -70,14 +70,16 @@ class Recorder:
 
     def note(self, kind: str, peer: int, details: dict[str, Any]) -> None:
         """Add an event. An event that repeats the last one replaces it, and `times` says how often it has happened. So
-        repetitions do not push older events out of the list."""
+        repetitions do not push older events out of the list. A snapshot repeats another one, whatever its index."""
         raft = self._replica.raft
         events = self.events
         term = raft.current_term
         if events:
             last = events[-1]
             known = {name: value for name, value in last.details.items() if name != "times"}
-            if (last.kind, last.term, last.peer, known) == (kind, term, peer, details):
+            if (last.kind, last.term, last.peer) == (kind, term, peer) and (
+                known == details or kind == "snapshot saved"
+            ):
                 details = {**details, "times": last.details.get("times", 1) + 1}
                 events.pop()
         self._last_number += 1

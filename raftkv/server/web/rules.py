@@ -140,6 +140,11 @@ RULES: Final = {
         "raftkv adds or removes one member at a time, as section 4.1 of the dissertation describes. It does not use "
         "joint consensus.",
     ),
+    "Snapshots": Rule(
+        "7",
+        "Each member independently saves a snapshot of its applied state, and then deletes the entries that the "
+        "snapshot covers.",
+    ),
     "Snapshots for followers": Rule(
         "7", "If a follower needs entries that the leader has already deleted, the leader sends its snapshot instead."
     ),

@@ -7,6 +7,7 @@ import pytest
 
 from raftkv.core.raft.configuration import (
     Add,
+    Bind,
     Change,
     ChangeRefused,
     Configurations,
@@ -17,11 +18,21 @@ from raftkv.core.raft.configuration import (
     changed,
     decode_configuration,
     describe_configuration,
+    differences,
     encode_configuration,
 )
 from raftkv.core.raft.log import configurations_of
 from raftkv.core.raft.tracker.quorum import is_quorum
-from raftkv.core.raft.types import NO_MEMBERS, Configuration, Entry, EntryKind, HardState, LogPosition, SnapshotMeta
+from raftkv.core.raft.types import (
+    LOST_INCARNATION,
+    NO_MEMBERS,
+    Configuration,
+    Entry,
+    EntryKind,
+    HardState,
+    LogPosition,
+    SnapshotMeta,
+)
 from tests.support.lone_member import members_entry
 from tests.support.memory_storage import MemoryStorage
 
@@ -186,6 +197,28 @@ def test_history_has_the_configuration_as_of_each_entry() -> None:
     assert [len(history.at(index).voters) for index in range(13, 16)] == [2, 1, 1]
     history.truncate(14)
     assert voters_of(history) == {1, 2}
+
+
+@pytest.mark.parametrize(
+    ("old", "change", "expected"),
+    [
+        (FOUNDERS, Add(4, "d:1"), {"added": [4]}),
+        (FOUNDERS, Add(3, "d:1"), {"moved": [3]}),
+        (FOUNDERS, Remove(2), {"removed": [2]}),
+        (FOUNDERS, Bind({1: INCARNATION, 2: LOST_INCARNATION}), {"bound": [1], "suspended": [2]}),
+        (WITH_LEARNER, Promote(4, INCARNATION), {"promoted": [4]}),
+        (replace(FOUNDERS, incarnations={2: LOST_INCARNATION}), Bind({2: INCARNATION}), {"restored": [2]}),
+    ],
+)
+def test_differences_name_the_change(old: Configuration, change: Change, expected: dict[str, list[int]]) -> None:
+    assert differences(old, changed(old, change, 70)) == expected
+
+
+def test_each_configuration_of_a_batch_has_its_own_changes() -> None:
+    history = Configurations(NO_MEMBERS)
+    history.append([configuration_entry(1, 1, 2, 3), configuration_entry(4, 1, 2), configuration_entry(6, 1)])
+    assert history.changes_after(0) == [(1, {"members": [1, 2, 3]}), (4, {"removed": [3]}), (6, {"removed": [2]})]
+    assert history.changes_after(4) == [(6, {"removed": [2]})]
 
 
 def test_malformed_entry_is_ignored() -> None:
