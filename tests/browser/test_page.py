@@ -167,6 +167,30 @@ def test_removed_member_is_not_counted_as_a_member(show):
     assert page.run("document.getElementById('summary').textContent") == "2 members · all up"
 
 
+def test_learner_has_the_same_role_in_picture_and_logs_and_no_election_timer(show):
+    page = show(moment(1, [member(1), member(2), member(3, membership="learner")]))
+    for roles in ".node .role", ".col-node span":
+        found = page.run(f"[...document.querySelectorAll({roles!r})].map((role) => role.textContent)")
+        assert found == ["leader", "follower", "learner"]
+    timers = "[...document.querySelectorAll('.timer')].map((timer) => timer.style.strokeDashoffset < 1)"
+    assert page.run(timers) == [True, True, False]
+
+
+def test_earlier_entries_end_at_the_snapshot_and_the_button_keeps_the_focus(show):
+    page = show(moment(1, three(log=log(1020, [(7, 1001)], first=1001, snapshot=1000))), width=1600)
+    page.run("document.querySelector('.pager button').focus()")
+    for _ in range(3):
+        page.press("Enter")
+    assert page.run("document.querySelector('#logs .scale').textContent") == "index 1,000 to 1,011 of 1,020"
+    assert page.run("document.querySelectorAll('.strip .in-snapshot').length") == 3
+    assert page.run("[document.activeElement.textContent, document.activeElement.ariaDisabled]") == ["Earlier", "true"]
+
+
+def test_configuration_of_a_node_that_names_no_change_is_described(show):
+    page = show(moment(1, three(), [event(1, "configuration", 1, index=4)]))
+    assert page.run("document.querySelector('#events .what').textContent") == "Node 1 uses a new configuration"
+
+
 def test_browser_without_scripts_says_what_is_missing(new_page, tmp_path):
     (tmp_path / "page.html").write_text(document("node"), encoding="utf-8")
     page = new_page()

@@ -74,7 +74,7 @@ def describe_member(replica: Replica, address: str, now: float, status: ReplicaS
         state="up",
         error="",
         role=status.role,
-        membership=status.membership_of(raft.id),
+        membership=_membership(status, raft.id),
         term=status.term,
         voted_for=raft.voted_for,
         leader=status.leader_id,
@@ -99,6 +99,12 @@ def describe_member(replica: Replica, address: str, now: float, status: ReplicaS
         wiped=sorted(status.wiped),
         cut_from=[],
     )
+
+
+def _membership(status: ReplicaStatus, member: int) -> str:
+    membership = status.membership_of(member)
+    is_joining = membership == "none" and not status.is_removed  # its log lacks the entry that has added it
+    return "learner" if is_joining else membership
 
 
 def _votes(role: Role) -> list[int]:

@@ -69,12 +69,12 @@
 
   /** What is worth a line under the role. */
   const noteOf = (member) => {
-    if (member.state !== "up") return "";
+    if (member.state !== "up") return { voter: "", learner: "learner", none: member.state }[member.membership];
     if (isWiped(member)) return "new disk: no vote";
     if (member.role === "pre-candidate") return "asks if it could win";
     if (member.role === "candidate") return member.votes.length === 1 ? "1 vote" : `${member.votes.length} votes`;
-    if (member.role === "leader") return member.serving ? "" : "not serving yet";
-    if (member.membership !== "voter") return member.membership === "learner" ? "learner" : "no member";
+    if (member.role === "leader") return member.membership === "none" ? "removed" : member.serving ? "" : "not serving yet";
+    if (member.membership !== "voter") return "has no vote";
     return member.voted_for ? `voted for ${member.voted_for}` : "has not voted";
   };
 
@@ -119,7 +119,7 @@
       for (const b of members) {
         if (a.id >= b.id) continue;
         if (a.cut_from.includes(b.id) || b.cut_from.includes(a.id)) found.push(["cut", a.id, b.id, "✂"]);
-        else if (a.state !== "up" || b.state !== "up") continue;
+        else if ([a, b].some((each) => each.state !== "up" || raft.roleOf(each) === "removed")) continue;
         else if (a.term === b.term && (a.leader === b.id || b.leader === a.id)) found.push(["follows", a.id, b.id]);
         else found.push(["link", a.id, b.id]);
       }
@@ -145,7 +145,7 @@
   const timeLeft = (member) => {
     const [left, whole] =
       member.role === "leader" ? [member.lease, member.lease_duration] : [member.election, member.election_timeout];
-    if (member.state !== "up" || left === null || !whole) return 0;
+    if (member.state !== "up" || member.membership === "learner" || left === null || !whole) return 0; // a learner starts no election
     const passed = isMoving && whole >= RUNNING_TIMER_SECONDS_MIN ? raft.now() - cluster.time : 0;
     return Math.max(0, Math.min(1, (left - passed) / whole));
   };
@@ -172,12 +172,11 @@
     if (isOther || added.length) place();
     for (const [id, node] of nodes) {
       const member = cluster.members.get(id);
-      const isUp = member.state === "up";
-      node.button.className = `node ${isUp ? member.role : "down"} ${raft.termClass(member.term)}`;
+      const look = [member.state === "up" ? member.role : "down", raft.roleOf(member) === "removed" && "removed", raft.termClass(member.term)];
+      node.button.className = `node ${look.filter(Boolean).join(" ")}`;
       node.button.setAttribute("aria-pressed", raft.selection?.member === id);
       setText(node.term, `term ${member.term}`);
-      const needsHiddenNote = stage.classList.contains("crowded") && member.role === "follower" && member.membership !== "voter";
-      setText(node.role, !isUp ? member.state : needsHiddenNote ? noteOf(member) : member.role);
+      setText(node.role, raft.roleOf(member));
       setText(node.note, noteOf(member));
       node.note.classList.toggle("wiped", isWiped(member));
     }

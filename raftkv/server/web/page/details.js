@@ -14,21 +14,22 @@
   const reads = ({ lease_duration, lease_reason }) =>
     lease_reason ? [["Reads", `${lease_duration ? "under its lease" : "confirmed by a majority"}, since ${lease_reason}`]] : [];
 
+  const lease = (member) => ["Lease", member.lease_duration ? `${seconds(member.lease)} of ${seconds(member.lease_duration)}` : "none"];
+
+  const election = (member) => (member.membership === "voter" ? [["Election in", `${seconds(member.election)}, unless it hears a leader`]] : []);
+
   const rows = (member) => [
     ["Address", member.address],
     ["State", member.error ? `${member.state}: ${member.error}` : member.state],
-    ["Role", `${member.role}${member.membership === "voter" ? "" : `, ${member.membership}`}`],
+    ["Role", { voter: member.role, learner: "learner", none: `${member.role}, removed` }[member.membership]],
     ["Term", `${member.term}`],
     ["Voted for", member.voted_for ? `node ${member.voted_for}` : "nobody in this term"],
-    ["Entries", member.log.last ? `${member.log.first} to ${member.log.last}` : "none"],
+    ["Entries", member.log.last >= member.log.first ? `${member.log.first} to ${member.log.last}` : "none"],
     ["Committed", `${member.log.committed}`],
     ["Applied", `${member.log.applied}`],
     ...(member.keys ? [["Keys", member.keys.join(", ") || "none"]] : []),
     ["Snapshot", member.log.snapshot ? `up to entry ${member.log.snapshot}` : "none"],
-    member.role === "leader"
-      ? ["Lease", member.lease_duration ? `${seconds(member.lease)} of ${seconds(member.lease_duration)}` : "none"]
-      : ["Election in", `${seconds(member.election)}, unless it hears a leader`],
-    ...(member.role === "leader" ? [...reads(member), ...replication(member)] : []),
+    ...(member.role === "leader" ? [lease(member), ...reads(member), ...replication(member)] : election(member)),
   ];
 
   const draw = () => {

@@ -20,11 +20,11 @@
     return "No node leads";
   };
 
-  const summaryText = (members, leader) => {
+  const summaryText = (nodes, leader) => {
     if (isLost) return "the present state is unknown";
+    const members = nodes.filter((node) => node.membership !== "none");
     const down = members.filter((member) => member.state !== "up");
-    const count = members.filter((member) => member.membership !== "none").length; // without a node that was removed
-    const parts = [`${count} ${count === 1 ? "member" : "members"}`];
+    const parts = [`${members.length} ${members.length === 1 ? "member" : "members"}`];
     if (down.length) parts.push(down.map((member) => `node ${member.id} ${member.state}`).join(", "));
     else if (!troubles.length) parts.push("all up");
     if (leader && !leader.serving) parts.push("the leader does not serve yet");

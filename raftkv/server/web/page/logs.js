@@ -2,7 +2,7 @@
 "use strict";
 (() => {
   const { element, cluster, setText, redraw } = raft;
-  const CELLS_MAX = 12; // of so many entries the playground knows what they hold
+  const CELLS_MAX = 12;
   const LETTER_WIDTH = 7;
   const ENTRIES_MIN = 24;
   const ENTRIES_MAX = 20_000;
@@ -17,11 +17,14 @@
 
   const body = element("tbody", { role: "rowgroup" }); // on a telephone CSS makes blocks of the table, so roles are explicit
   const scale = element("span", { class: "scale" });
+  const earlier = element("button", { type: "button", class: "plain", "aria-label": "Earlier entries", onclick: () => turn(-1) }, "Earlier");
+  const later = element("button", { type: "button", class: "plain", "aria-label": "Later entries", onclick: () => turn(1) }, "Later");
+  const pager = element("div", { class: "pager", hidden: true }, earlier, later);
   const legend = element("ul", { class: "legend" });
   const columns = ["Node", "Term", "Vote", "Log", "Committed", "Behind"];
   const heads = columns.map((text) => element("th", { role: "columnheader", scope: "col", class: `col-${text.toLowerCase()}` }, text));
   document.getElementById("logs").append(
-    element("h2", {}, "Logs", " ", scale),
+    element("div", { class: "heading" }, element("h2", {}, "Logs", " ", scale), pager),
     element("table", { role: "table" }, element("thead", { role: "rowgroup" }, element("tr", { role: "row" }, heads)), body),
     legend,
   );
@@ -30,10 +33,21 @@
   let laggedAt = -Infinity;
   let stripWidth = 0;
   let marked = 0;
+  let chosenFrom = Infinity; // the first index that the reader wants to see; Infinity follows the latest entries
+  let drawnRange = null;
 
   /** Points at the entries with this index; 0: at none. */
   raft.markIndex = (index) => {
     marked = index;
+    chosenFrom = Infinity;
+    draw();
+  };
+
+  /** Shows the entries before (-1) or after (1) those that are shown. */
+  const turn = (direction) => {
+    const { from, count, earliest, latest } = drawnRange;
+    const wanted = Math.max(earliest, from + direction * count);
+    chosenFrom = wanted < latest ? wanted : Infinity;
     draw();
   };
 
@@ -53,6 +67,13 @@
     return row;
   };
 
+  /** `count` cells from `from` on, which may be between `earliest` and `latest`. A snapshot takes one cell. */
+  const cellRange = (members, last, count) => {
+    const latest = Math.max(1, last - count + 1);
+    const earliest = Math.min(latest, ...members.map(({ log }) => (log.last ? Math.max(1, log.first - 1) : latest)));
+    return { hasCells: true, count, earliest, latest, from: Math.max(earliest, Math.min(chosenFrom, latest)) };
+  };
+
   /** Which entries are shown: `count` from `from` on. Strips change their scale in steps, so that they keep still. */
   const chooseRange = (members, last) => {
     const longest = Math.max(0, ...members.map((member) => member.term));
@@ -63,7 +84,7 @@
     const up = members.filter((member) => member.state === "up");
     const lag = last - Math.min(last, ...up.map((member) => Math.min(member.log.last, member.log.applied)));
     if (lag > cells && !hasContents) laggedAt = cluster.time;
-    if (cluster.time - laggedAt > STRIPS_KEPT_SECONDS) return { hasCells: true, count: cells, from: Math.max(1, last - cells + 1) };
+    if (cluster.time - laggedAt > STRIPS_KEPT_SECONDS) return cellRange(members, last, cells);
     const wanted = Math.min(ENTRIES_MAX, lag * 1.25);
     while (shown < wanted) shown *= 2;
     while (shown > ENTRIES_MIN && shown > wanted * 4) shown /= 2;
@@ -72,15 +93,15 @@
 
   const kindAt = (log, index) => (index <= log.applied ? "applied" : index <= log.committed ? "committed" : "open");
 
-  /** The log from entry `from` on, cut where the term or the state of the entries changes. */
-  const stretches = (log, from) => {
+  /** The log's entries in the range, cut where the term or the state of the entries changes. */
+  const stretches = (log, { from, count }) => {
     const found = [];
     const cuts = [log.applied + 1, log.committed + 1];
     log.terms.forEach(([term, first], place) => {
       const end = place + 1 < log.terms.length ? log.terms[place + 1][1] : log.last + 1;
       let start = Math.max(first, from, log.first);
       for (const cut of [...cuts, end]) {
-        const to = Math.min(cut, end);
+        const to = Math.min(cut, end, from + count);
         if (to <= start) continue;
         found.push({ from: start, to, kind: kindAt(log, start), term, text: start === Math.max(first, from, log.first) ? `term ${term}` : "" });
         start = to;
@@ -90,13 +111,14 @@
   };
 
   /** What a member's row shows. `member.entries` says what entries hold; the page of a node never knows that. */
-  const piecesOf = ({ log, entries }, { hasCells, from }) => {
+  const piecesOf = ({ log, entries }, range) => {
+    const { hasCells, from, count } = range;
     const cellsOf = ({ from: first, to, kind, term }) =>
       Array.from({ length: to - first }, (_, n) => first + n).map((index) => ({
         from: index, to: index + 1, kind, term, isCell: true, content: entries?.[`${index}/${term}`],
       }));
-    const found = hasCells ? stretches(log, from).flatMap(cellsOf) : stretches(log, from);
-    return log.first > from ? [{ from, to: log.first, kind: "in-snapshot", text: "snapshot" }, ...found] : found;
+    const found = hasCells ? stretches(log, range).flatMap(cellsOf) : stretches(log, range);
+    return log.first > from ? [{ from, to: Math.min(log.first, from + count), kind: "in-snapshot", text: "snapshot" }, ...found] : found;
   };
 
   const placeOf = (piece, { from, count }) => ({ left: `${((piece.from - from) / count) * 100}%`, width: `${((piece.to - piece.from) / count) * 100}%` });
@@ -133,16 +155,30 @@
     ]);
   };
 
+  const extentOf = ({ first, last }) => {
+    const entries = last < first ? "no entries" : `entries ${first} to ${last}`;
+    return first > 1 ? `Snapshot in place of entries 1 to ${first - 1}, then ${entries}` : `Entries 1 to ${last}`;
+  };
+
   const inWords = (log, pieces) =>
     [
-      log.last ? `Entries ${log.first} to ${log.last}, committed to ${log.committed}, applied to ${log.applied}` : "Empty",
+      log.last ? `${extentOf(log)}, committed to ${log.committed}, applied to ${log.applied}` : "Empty",
       ...pieces.filter((piece) => piece.content).map((piece) => `index ${piece.from}, term ${piece.term}: ${piece.content}`),
     ].join("; ");
 
   const behind = (member, leader) => {
-    if (member.state !== "up" || !leader || leader === member) return "–";
+    if (member.state !== "up" || member.membership === "none" || !leader || leader === member) return "–";
     if (leader.peers[member.id]?.snapshot) return "gets a snapshot";
     return number.format(Math.max(0, leader.log.last - member.log.last));
+  };
+
+  const drawHeading = ({ hasCells, from, count, earliest, latest }, last) => {
+    const end = from + count <= last ? `${number.format(from + count - 1)} of ${number.format(last)}` : number.format(last);
+    setText(scale, last ? `index ${number.format(from)} to ${end}` : "");
+    pager.hidden = !hasCells || earliest === latest;
+    // A button with the attribute `disabled` would lose the focus.
+    earlier.setAttribute("aria-disabled", from === earliest);
+    later.setAttribute("aria-disabled", from === latest);
   };
 
   const draw = () => {
@@ -162,15 +198,15 @@
     const leader = raft.leader();
     const last = Math.max(0, ...members.map((member) => member.log.last));
     const range = chooseRange(members, last);
-    setText(scale, last ? `index ${number.format(range.from)} to ${number.format(last)}` : "");
+    drawnRange = range;
+    drawHeading(range, last);
     const all = [];
     for (const member of members) {
       const row = rows.get(member.id);
-      const isUp = member.state === "up";
       const pieces = piecesOf(member, range);
       all.push(...pieces);
-      row.whole.className = isUp ? member.role : "down";
-      setText(row.role, isUp ? member.role : member.state);
+      row.whole.className = member.state === "up" ? member.role : "down";
+      setText(row.role, raft.roleOf(member));
       setText(row.term, `${member.term}`);
       setText(row.vote, member.voted_for ? `${member.voted_for}` : "–");
       setText(row.committed, number.format(member.log.committed));
@@ -185,6 +221,7 @@
   raft.on("moment", draw);
   raft.on("reset", () => {
     laggedAt = -Infinity;
+    chosenFrom = Infinity;
     draw();
   });
   new ResizeObserver(() => {

@@ -3,6 +3,17 @@
 (() => {
   const EVENTS_MAX = 500;
   const SVG = new Set(["svg", "g", "circle", "path", "line", "text", "tspan", "rect", "defs", "marker", "title"]);
+  /** What a configuration's entry does (`differences` in raftkv/core/raft/configuration.py). */
+  const CHANGES = {
+    members: (nodes) => `names ${nodes} as members`,
+    added: (nodes) => `adds ${nodes} as a learner`,
+    promoted: (nodes) => `promotes ${nodes} to a voter`,
+    removed: (nodes) => `removes ${nodes}`,
+    suspended: (nodes) => `suspends the vote of ${nodes}`,
+    restored: (nodes) => `restores the vote of ${nodes}`,
+    bound: (nodes) => `records the disk of ${nodes}`,
+    moved: (nodes) => `changes the address of ${nodes}`,
+  };
 
   const { recording, data, kinds, explanations } = JSON.parse(document.getElementById("data").textContent);
   const listeners = { received: [], moment: [], event: [], select: [], reset: [], logout: [], findings: [], lost: [] };
@@ -142,9 +153,23 @@
     /** The class of a term's colour. The text beside it always names the term, too. */
     termClass: (term) => `term-${term % 6}`,
 
+    /** "node 2", or "nodes 2, 3". */
+    nameNodes: (ids) => `${ids.length === 1 ? "node" : "nodes"} ${ids.join(", ")}`,
+
+    /** The word for a member's role, the same in all parts of the page. A removed leader leads until it steps down. */
+    roleOf({ state, role, membership }) {
+      if (state === "up" && role === "leader") return role;
+      if (membership === "none") return "removed";
+      if (state !== "up") return state;
+      return membership === "learner" && role === "follower" ? membership : role;
+    },
+
     /** What happened, as a sentence without its end: "Node 2 votes for node 3". */
     describe(event) {
       if (event.details.text) return event.details.text;
+      const changes = event.kind === "configuration" ? Object.keys(CHANGES).filter((change) => event.details[change]) : [];
+      const effects = changes.map((change) => CHANGES[change](raft.nameNodes(event.details[change])));
+      if (effects.length) return `Node ${event.member} appends an entry that ${effects.join(" and ")}`;
       const peers = (event.details.peers ?? []).map((id) => `node ${id}`).join(", ");
       const text = (kinds[event.kind] ?? event.kind)
         .replace("`peers`", peers || "others")

@@ -3,12 +3,12 @@
 (() => {
   const { element, cluster } = raft;
   const SPANS = [10, 20, 30, 60, 120, 300];
-  const MARKS = { candidate: "?", crash: "▼", stop: "▼", start: "▲", pause: "‖", resume: "»", cut: "✂", heal: "↔" };
+  const MARKS = { candidate: "?", crash: "▼", wipe: "▼", stop: "▼", start: "▲", pause: "‖", resume: "»", cut: "✂", heal: "↔" };
   const MEANINGS = { "?": "asks for a vote", "▼": "stops", "▲": "starts", "‖": "is paused", "»": "goes on", "✂": "is cut off", "↔": "is reached again" };
   const MARK_WIDTH = 16;
   const SHIFT_MAX = 3 * MARK_WIDTH; // a mark that has no room this close to its time is left out
   const LETTER_WIDTH = 8;
-  const ENDS = new Set(["step down", "term", "crash", "stop", "start"]);
+  const ENDS = new Set(["step down", "term", "crash", "wipe", "stop", "start"]);
   const rows = element("div", { class: "rows" });
   const axis = element("div", { class: "axis", "aria-hidden": "true" });
   const legend = element("ul", { class: "legend" });

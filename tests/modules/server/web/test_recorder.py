@@ -91,6 +91,17 @@ def test_repeated_event_is_stored_once(recorders):
     assert [event.number for event in recorder.events] == [1, 4, 5]
 
 
+def test_snapshots_do_not_push_out_other_events(cluster, recorders):
+    leader = cluster.run_until_serving()
+    for _ in range(3):
+        leader.raft.snapshot_saved(leader.raft.committed_index)
+        saved = leader.raft.committed_index
+        cluster.write(1, "SET k v")
+        cluster.run(1.0)
+    assert kinds(recorders[1])[-2:] == ["serving", "snapshot saved"]
+    assert recorders[1].events[-1].details == {"index": saved, "times": 3}
+
+
 def test_member_remembers_a_limited_number_of_events(recorders):
     for index in range(2 * MAX_EVENTS):
         recorders[1].note("rejection", 2, {"index": index})
@@ -142,6 +153,10 @@ def test_follower_describes_when_it_starts_an_election(cluster):
     found = describe_member(cluster.members[2].running, "here:2", cluster.now)
     assert (found["role"], found["leader"], found["voted_for"], found["lease"]) == ("follower", 1, 1, None)
     assert 0 < found["election"] <= found["election_timeout"]
+
+
+def test_joining_member_is_a_learner_before_it_has_the_entry_that_adds_it(cluster):
+    assert describe_member(cluster.join(4, joined=2).running, "here:4", cluster.now)["membership"] == "learner"
 
 
 def test_terms_of_a_log_begin_after_what_was_compacted():
