@@ -189,6 +189,192 @@ def test_reload_keeps_what_was_done_after_opening_a_link(page):
     page.wait_for("!location.hash")
 
 
+def experiment(page):
+    """Begin a new cluster, whose time stands still."""
+    page.run("raft.act({do: 'restart'}, {do: 'freeze'})")
+
+
+def act(page, name, **arguments):
+    page.run(f"raft.act({json.dumps({'do': name, **arguments})})")
+    assert texts(page, ".problem") == []
+
+
+def run_until(page, condition):
+    """Let time pass, message by message, until the condition holds."""
+    assert page.run(f"""(async () => {{
+        for (let n = 0; n < 400 && !({condition}); n++) await raft.act({{do: "next"}});
+        return {condition};
+    }})()"""), page.run("document.body.innerText")
+
+
+def write(page, value):
+    act(page, "write", node=1, key="pet", value=value)
+    run_until(page, f"raft.leader().keys.includes('pet={value}')")
+
+
+def remove(page, node):
+    act(page, "remove", node=node)
+    run_until(page, "document.querySelector('.requests li').className === 'done'")
+
+
+def roles(page):
+    """The nodes' roles, which must be the same in the picture and in the logs."""
+    assert texts(page, "#logs .col-node span") == texts(page, "#cluster .role")
+    return texts(page, "#cluster .role")
+
+
+def test_reload_keeps_the_present_moment_and_time_goes_on(page):
+    act(page, "restart")
+    act(page, "write", node=1, key="pet", value="owl")
+    page.wait_for(f"{copies('pet=owl', '.applied')} === 5")
+    act(page, "speed", percent=10)
+    time = page.run("raft.act({do: 'write', node: 1, key: 'pet', value: 'cat'}).then(() => raft.cluster.time)")
+    reload(page)
+    page.wait_for(f"raft.cluster.time >= {time} && {copies('pet=cat')} > 0", 20)
+    page.wait_for("raft.speed === 0.1", 20)
+    assert page.run(copies("pet=owl", ".applied")) == 5
+
+
+def test_reload_keeps_the_work_after_the_moment_of_the_slider(page):
+    experiment(page)
+    write(page, "cat")
+    earlier = page.run("Math.round(raft.cluster.time * 1000)")
+    act(page, "next")
+    write(page, "owl")
+    end = page.run("Math.round(raft.cluster.time * 1000)")
+    act(page, "seek", time_ms=earlier)
+    for _ in range(2):
+        reload(page)
+        page.wait_for(f"raft.cluster.time === {earlier / 1000}", 20)
+        assert page.run("[raft.speed, Number(document.querySelector('#replay [type=range]').max)]") == [0, end]
+    assert page.run(copies("pet=owl")) == 0
+    act(page, "seek", time_ms=end)
+    page.wait_for(f"{copies('pet=owl', '.applied')} === 1")
+
+
+def test_link_that_is_opened_wins_over_the_run_of_the_tab(page, address):
+    teacher = Learner()
+    teacher.do("begin", lesson=7)
+    experiment(page)
+    page.open("about:blank")
+    page.open(f"{address}#run={teacher.link()}")
+    page.wait_for("document.body.dataset.mode === 'lesson'", 300)
+
+
+@pytest.mark.parametrize("fault", ["kill", "pause", "cut", "wipe"])
+def test_node_that_does_not_know_of_its_removal_is_shown_as_removed(page, fault):
+    experiment(page)
+    for node in 5, 4:
+        act(page, fault, **{"nodes": [node]} if fault == "cut" else {"node": node})
+        remove(page, node)
+    act(page, "kill", node=3)
+    write(page, "owl")
+    assert texts(page, "#summary") == ["3 members · node 3 stopped"]
+    assert roles(page) == ["leader", "follower", "stopped", "removed", "removed"]
+    act(page, "kill", node=1)
+    act(page, "kill", node=2)
+    assert roles(page) == ["stopped", "stopped", "stopped", "removed", "removed"]
+
+
+def test_logs_and_picture_have_the_same_roles_while_the_members_change(page):
+    page.run("raft.act({do: 'begin', lesson: 11}, {do: 'step'}, {do: 'freeze'})")
+    assert roles(page) == ["leader", *["follower"] * 4, "learner"]
+    assert texts(page, "#summary") == ["6 members · all up"]
+    page.run(FAST)
+    act(page, "play")
+    seen = []
+    while page.run(STATE_AT_REST) == "ready":
+        seen.append(roles(page))
+        act(page, "step")
+    assert [(each[0], each[5]) for each in seen[:2]] == [("leader", "learner"), ("leader", "follower")]
+    assert (seen[2][0], roles(page)[0]) == ("removed", "removed")
+    assert texts(page, "#summary") == ["5 members · all up"]
+
+
+def test_events_say_what_has_happened(page):
+    def wait_for_event(text):
+        run_until(page, f"document.getElementById('events').textContent.includes({text!r})")
+
+    experiment(page)
+    act(page, "wipe", node=5)
+    assert texts(page, "#events .what")[:2] == [
+        "Node 5 starts with an empty disk",
+        "Node 5 loses its disk, with its term, vote and log",
+    ]
+    wait_for_event("Node 1 appends an entry that suspends the vote of node 5")
+    wait_for_event("Node 2 appends an entry that restores the vote of node 5")
+    write(page, "cat")
+    act(page, "add")
+    wait_for_event("Node 2 appends an entry that adds node 6 as a learner")
+    wait_for_event("Node 6 appends an entry that promotes node 6 to a voter")
+    write(page, "owl")
+    remove(page, 4)
+    wait_for_event("Node 1 appends an entry that removes node 4")
+    act(page, "snapshot", node=2)
+    assert texts(page, "#events .what")[0] == "Node 2 saves a snapshot, which replaces old entries"
+    assert [text for text in texts(page, "#events .what") if "crash" in text or "configuration" in text] == []
+    click(page, "", "#events button")
+    assert texts(page, "#explanation .rules strong") == ["Snapshots"]
+
+
+@pytest.mark.parametrize("width", [1280, 390])
+def test_reader_pages_through_a_long_log(page, width):
+    def cells():
+        return texts(page, "#logs tbody tr:first-child .content")
+
+    page.emulate(width=width)
+    experiment(page)
+    written = [f"pet={number}" for number in range(15)]
+    page.run(
+        f"raft.act(...{json.dumps([{'do': 'write', 'node': 1, 'key': 'pet', 'value': f'{n}'} for n in range(15)])})"
+    )
+    page.wait_for_frame()
+    seen = latest = cells()
+    click(page, "Earlier", "#logs button")
+    while new := [content for content in cells() if content not in seen]:
+        seen = new + seen
+        click(page, "Earlier", "#logs button")
+    assert seen == ["members", "no-op", "sky=blue", "tea=mint", "pet=fox", *written]
+    assert page.run("document.documentElement.scrollWidth") == width
+    write(page, "owl")
+    assert cells() == seen[: len(latest)]
+    for _ in seen:
+        click(page, "Later", "#logs button")
+    write(page, "cat")
+    assert cells()[-2:] == ["pet=owl", "pet=cat"]
+    click(page, "Earlier", "#logs button")
+    experiment(page)
+    assert cells()[-1] == "pet=fox"
+
+
+def test_log_that_a_snapshot_has_replaced_is_described_in_words(page):
+    experiment(page)
+    act(page, "snapshot", node=1)
+    page.run("raft.select({member: 1})")
+    words = texts(page, "#logs .col-log .hidden")[0]
+    assert words == "Snapshot in place of entries 1 to 5, then no entries, committed to 5, applied to 5"
+    assert dict(zip(texts(page, "#details dt"), texts(page, "#details dd"), strict=True))["Entries"] == "none"
+
+
+def test_screen_reader_gets_no_text_of_a_lesson_after_it(page):
+    act(page, "begin", lesson=6)
+    assert texts(page, "header p[aria-live]") == texts(page, "#lessons .open p")
+    act(page, "explore")
+    assert texts(page, "header p[aria-live]") == [""]
+
+
+def test_choices_of_nodes_last_as_long_as_their_cluster(page):
+    choices = "[document.querySelectorAll('.nodes :checked').length, document.getElementById('request-node').value]"
+    experiment(page)
+    act(page, "next")
+    page.run("document.querySelector('.nodes input').click()")
+    page.run("Object.assign(document.getElementById('request-node'), {value: 3}).dispatchEvent(new Event('change'))")
+    act(page, "seek", time_ms=0)
+    assert page.run(choices) == [1, "3"]
+    experiment(page)
+    assert page.run(choices) == [0, "1"]
+
+
 def test_written_value_is_shown_as_text(page):
     value = "<img src=x onerror=alert(1)>"
     click(page, "Experiment freely", "#lessons button")

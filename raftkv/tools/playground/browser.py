@@ -1,6 +1,7 @@
 """The session of the static page, which calls it under Pyodide (page/static.js). It exchanges only text."""
 
 import json
+from contextlib import suppress
 
 from raftkv.tools.playground.actions import ActionError
 from raftkv.tools.playground.session import PlaygroundSession
@@ -19,6 +20,14 @@ class BrowserSession:
             return self._session.link()
         except ActionError:
             return ""
+
+    def save(self) -> str:
+        return json.dumps(self._session.save())
+
+    def restore(self, saved: str) -> None:
+        """Continue the session that `save` has returned before a reload, unless this version cannot play it."""
+        with suppress(ActionError):
+            self._session.restore(json.loads(saved))
 
     def act(self, action: str) -> str:
         try:

@@ -68,7 +68,7 @@ class Playground:
         self._node_class = node_class(off)
         founders = dict.fromkeys(range(1, size + 1), "")
         for id in founders:
-            self._start(self._new_disk(Identity(id, founders, b"")))
+            self._start_empty(Identity(id, founders, b""))
 
     def __getitem__(self, node: int) -> PlayNode:
         if node not in self.nodes:
@@ -88,7 +88,17 @@ class Playground:
         return max(serving, key=lambda node: node.raft.current_term).id if serving else 0
 
     def member(self, node: int) -> dict[str, Any]:
-        return {**self[node].describe(self.now), "cut_from": self.network.cut_from(node)}
+        """Describe a node for the page.
+
+        Its membership comes from the most up-to-date log (5.4.1), which is the leader's if there is one. The node's own
+        log may lack the entry that has added or removed it.
+        """
+        informed = max(self.nodes.values(), key=lambda other: other.raft.log.last)
+        return {
+            **self[node].describe(self.now),
+            "membership": informed.replica.status().membership_of(node),
+            "cut_from": self.network.cut_from(node),
+        }
 
     def _note(self, node: int, kind: str, peer: int = 0, /, **details: Any) -> None:
         number = self.events[-1]["number"] + 1 if self.events else 1
@@ -165,15 +175,16 @@ class Playground:
 
     # ---- nodes -------------------------------------------------------------------------------------------------------
 
-    def _new_disk(self, identity: Identity) -> MemoryStorage:
+    def _start_empty(self, identity: Identity) -> None:
         self._disk_count += 1
-        return MemoryStorage(replace(identity, incarnation=self._disk_count.to_bytes(16, "big")))
+        disk = MemoryStorage(replace(identity, incarnation=self._disk_count.to_bytes(16, "big")))
+        self._start(disk, text=f"Node {identity.member_id} starts with an empty disk")
 
-    def _start(self, disk: MemoryStorage) -> None:
+    def _start(self, disk: MemoryStorage, **details: str) -> None:
         node = self._node_class(disk, self.elections, self._rng, self.now, self._send)
         self.nodes[node.id] = node
         node.raft.report_to(partial(self._note_of_algorithm, node))
-        self._note(node.id, "start", index=disk.last_index())
+        self._note(node.id, "start", index=disk.last_index(), **details)
         self._run(node)
 
     def _stop(self, node: PlayNode) -> None:
@@ -208,8 +219,9 @@ class Playground:
             raise ActionError("only a cluster of three or more nodes survives the loss of a disk")
         if not self.leader() or not all(self[id].state == "up" and self[id].raft.has_vote for id in voters):
             raise ActionError("a disk is wiped only while a leader serves, and all nodes run and have their votes")
-        self.kill(node)
-        self._start(self._new_disk(Identity(node, identity.members, b"", _CLUSTER_ID, joined=identity.joined)))
+        self._stop(self[node])
+        self._note(node, "wipe")
+        self._start_empty(Identity(node, identity.members, b"", _CLUSTER_ID, joined=identity.joined))
 
     def pause(self, node: int) -> None:
         if self[node].state != "paused":
@@ -315,7 +327,7 @@ class Playground:
         request = self._request(leader.id, "add", f"node {id}")
         self._run(leader, ConfigurationChange(Add(id, f"node-{id}"), request))
         if joined := leader.raft.configuration.joined.get(id):
-            self._start(self._new_disk(Identity(id, {}, b"", _CLUSTER_ID, joined=joined)))
+            self._start_empty(Identity(id, {}, b"", _CLUSTER_ID, joined=joined))
         return request
 
     def remove(self, node: int) -> PlaygroundRequest:

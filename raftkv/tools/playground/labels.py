@@ -1,5 +1,6 @@
 """Describes entries and messages for the page, with the names of the paper's figures 2 and 13."""
 
+from functools import lru_cache
 from typing import Final
 
 from raftkv.core.raft.messages import (
@@ -23,7 +24,12 @@ type Field = tuple[str, int | str, str]
 def label_of(entry: Entry) -> str:
     if entry.kind is not EntryKind.TEXT:
         return _LABELS.get(entry.kind, "settings")
-    operation = parse_text(entry.payload.decode())
+    return _label_of_write(entry.payload)
+
+
+@lru_cache(maxsize=1000)  # the page asks for the labels of all logs ten times a second
+def _label_of_write(payload: bytes) -> str:
+    operation = parse_text(payload.decode())
     return f"{operation.key.decode()}={operation.value.decode()}"[:MAX_LETTERS]
 
 

@@ -37,11 +37,10 @@ class SharedRun(NamedTuple):
 
 def encode_link(script: Script, time_ms: int) -> str:
     """Encode a run up to `time_ms` for a link. Raises ActionError if the run is too long."""
-    actions = [timed for timed in script.actions if timed[0] <= time_ms]
-    content = [FORMAT, __version__, script.seed, script.size, script.lesson, sorted(script.off), time_ms, actions]
+    content = run_to_json(script, time_ms)
     data = json.dumps(content, separators=(",", ":")).encode()
     text = base64.urlsafe_b64encode(zlib.compress(data, 9)).decode().rstrip("=")
-    if time_ms > _MAX_MS or len(actions) > _MAX_ACTIONS or len(data) >= _MAX_BYTES or len(text) > MAX_LETTERS:
+    if _is_too_long(content) or len(data) >= _MAX_BYTES or len(text) > MAX_LETTERS:
         raise ActionError(f"this run is too long to share: {_LIMITS}; go back in time, or begin a new cluster")
     return text
 
@@ -57,18 +56,35 @@ def decode_link(text: str) -> SharedRun:
         data = stream.decompress(base64.urlsafe_b64decode(text + "=="), _MAX_BYTES)
         if not stream.eof:
             raise ActionError(_TOO_LARGE if len(data) == _MAX_BYTES else _DAMAGED)
-        return _parse(json.loads(data))
+        content = json.loads(data)
+        _check_format(content)
+        if _is_too_long(content):
+            raise ActionError(_TOO_LARGE)
+        return run_from_json(content)
     except ValueError, TypeError, RecursionError, zlib.error:
         raise ActionError(_DAMAGED) from None
 
 
-def _parse(content: Any) -> SharedRun:
-    format, *rest = content
+def _check_format(content: Any) -> None:
+    format, *_ = content
     if type(format) is int and format > FORMAT:
         raise ActionError("a later version of raftkv has made this link; open it with that version")
-    version, seed, size, lesson, off, time_ms, actions = rest
-    if time_ms > _MAX_MS or len(actions) > _MAX_ACTIONS:
-        raise ActionError(_TOO_LARGE)
+
+
+def _is_too_long(content: Any) -> bool:
+    *_, time_ms, actions = content
+    return bool(time_ms > _MAX_MS or len(actions) > _MAX_ACTIONS)
+
+
+def run_to_json(script: Script, time_ms: int) -> list[Any]:
+    """Return the JSON value of a run up to `time_ms`, however long the run is."""
+    actions = [timed for timed in script.actions if timed[0] <= time_ms]
+    return [FORMAT, __version__, script.seed, script.size, script.lesson, sorted(script.off), time_ms, actions]
+
+
+def run_from_json(content: Any) -> SharedRun:
+    """The inverse of `run_to_json`. Raises ActionError, or ValueError or TypeError if the value has another shape."""
+    format, version, seed, size, lesson, off, time_ms, actions = content
     times = [0, *(at for at, _ in actions), time_ms]
     if not (
         format == FORMAT

@@ -26,7 +26,6 @@ CONFIG: Final = Config(
 )
 """Elections and heartbeats are about ten times slower than usual, so that a person can follow them."""
 _POLICY: Final = SnapshotPolicy(log_entries=300, kept_log_bytes=0)
-_ENTRIES_SHOWN: Final = 12
 _KEYS_SHOWN: Final = 50
 
 
@@ -160,16 +159,15 @@ class PlayNode:
         return self.disk.entries(first, last, sys.maxsize) if first <= last else ()
 
     def describe(self, now: float) -> dict[str, Any]:
-        """Return an `ObservedMember`, extended by the contents of the latest entries and of the keys."""
+        """Return an `ObservedMember`, extended by the contents of the entries and of the keys."""
         member = describe_member(self.replica, "in memory", now)
         keys = sorted(self.machine.all_keys())
         pairs = [(key + b"=" + (self.machine.get(key) or b"")).decode()[:MAX_LETTERS] for key in keys[:_KEYS_SHOWN]]
-        latest = self.entries(self.disk.last_index() - _ENTRIES_SHOWN + 1)
         return {
             **member,
             "state": self.state,
             "error": self.error,
             "election": None if member["election"] == math.inf else member["election"],
-            "entries": {f"{entry.index}/{entry.term}": label_of(entry) for entry in latest},
+            "entries": {f"{entry.index}/{entry.term}": label_of(entry) for entry in self.entries()},
             "keys": pairs + [f"and {len(keys) - _KEYS_SHOWN} more"] * (len(keys) > _KEYS_SHOWN),
         }

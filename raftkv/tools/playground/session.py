@@ -7,14 +7,14 @@ the run again from its beginning.
 import os
 import random
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import asdict, replace
 from typing import Any, Final
 
 from raftkv.tools.playground.actions import RECORDED, ActionError, Signatures, parse_action
 from raftkv.tools.playground.lessons.course import LESSONS
 from raftkv.tools.playground.lessons.lesson import SIZE
-from raftkv.tools.playground.links import MAX_SEED, decode_link, encode_link
+from raftkv.tools.playground.links import MAX_SEED, SharedRun, decode_link, encode_link, run_from_json, run_to_json
 from raftkv.tools.playground.run import Run, Script
 from raftkv.tools.playground.switches import SWITCHES
 from raftkv.version import __version__
@@ -54,12 +54,20 @@ class PlaygroundSession:
         self._clock = clock
         self._percent = 100
         self._link = ""
+        self._cluster_count = 0
         self._load(Script(_SEED, size))
 
     def _load(self, script: Script, time_ms: int = 0) -> None:
+        """Begin another cluster, and replay its script up to this time."""
+        self._cluster_count += 1
+        self._horizon_ms = time_ms
+        self._replay(script, time_ms)
+
+    def _replay(self, script: Script, time_ms: int) -> None:
+        """Play the present cluster again from its beginning. The slider keeps its end."""
         self._run = Run(script)
         self._name = os.urandom(8).hex()
-        self._target_ms = self._horizon_ms = time_ms
+        self._target_ms = time_ms
         self._is_frozen = time_ms > 0
         self._notice = ""
         self._synced_at = self._clock()
@@ -68,6 +76,11 @@ class PlaygroundSession:
     def _is_replaying(self) -> bool:
         run = self._run
         return run.has_due_action or (run.cluster.now_ms < self._target_ms and not run.is_held)
+
+    @property
+    def _present_ms(self) -> int:
+        """The time of the cluster; during a replay, the time at which the replay ends."""
+        return max(self._run.cluster.now_ms, self._target_ms)
 
     @property
     def _rate(self) -> float:
@@ -116,6 +129,7 @@ class PlaygroundSession:
         skipped = f"Actions that were not possible in this replay, and were left out: {run.skipped}."
         return {
             **asdict(cluster.elections),
+            "cluster": self._cluster_count,
             "starved": cluster.network.starved,
             "requests": [request.describe() for request in cluster.requests],
             "violations": [*cluster.safety.violations.items()],
@@ -134,6 +148,23 @@ class PlaygroundSession:
     def link(self) -> str:
         """Return the text of a link to the present moment. Raises ActionError if the run is too long."""
         return encode_link(self._run.script, self._run.cluster.now_ms)
+
+    def save(self) -> dict[str, Any]:
+        """Return a JSON value for `restore`. Unlike a link, it includes the actions after the present moment."""
+        return {
+            "run": run_to_json(self._run.script, max(self._horizon_ms, self._present_ms)),
+            "time_ms": self._present_ms,
+            "is_frozen": self._is_frozen,
+            "percent": self._percent,
+        }
+
+    def restore(self, saved: Mapping[str, Any]) -> None:
+        """Continue a saved session. Raises ActionError if this version cannot play its run."""
+        shared = run_from_json(saved["run"])
+        self._load_shared(shared._replace(time_ms=saved["time_ms"]))
+        self._horizon_ms = shared.time_ms
+        self._is_frozen = saved["is_frozen"]
+        self._percent = saved["percent"]
 
     def act(self, action: object) -> None:
         """Carry out an action of the page. Raises ActionError."""
@@ -177,7 +208,7 @@ class PlaygroundSession:
         if self._run.course:
             self._load(replace(script, off=off, actions=()))
         else:
-            self._load(replace(script, off=off), max(self._run.cluster.now_ms, self._target_ms))
+            self._replay(replace(script, off=off), self._present_ms)
             self._is_frozen = was_frozen
 
     def _share(self) -> None:
@@ -185,7 +216,9 @@ class PlaygroundSession:
         self._is_frozen |= not self._run.is_held
 
     def _open(self, link: str) -> None:
-        shared = decode_link(link)
+        self._load_shared(decode_link(link))
+
+    def _load_shared(self, shared: SharedRun) -> None:
         self._load(shared.script, shared.time_ms)
         if shared.version != __version__:
             self._notice = "Another version of raftkv has made this link, so the run may differ from the original."
@@ -216,9 +249,7 @@ class PlaygroundSession:
             pass
 
     def _seek(self, time_ms: int) -> None:
-        horizon_ms = self._horizon_ms
-        self._target_ms = max(self._run.began_ms, min(time_ms, horizon_ms))
+        self._target_ms = max(self._run.began_ms, min(time_ms, self._horizon_ms))
         if self._target_ms < self._run.cluster.now_ms:
-            self._load(self._run.script, self._target_ms)
-        self._horizon_ms = horizon_ms
+            self._replay(self._run.script, self._target_ms)
         self._is_frozen = True

@@ -126,8 +126,16 @@
   document.getElementById("replay").after(responses, place);
   place.append(element("h2", {}, "Break it"), table, network, elections);
 
+  let shownCluster = 0;
+  const forgetChoices = () => {
+    for (const row of rows.values()) row.chosen.checked = false;
+    isNodeChosen = false;
+  };
+
   raft.on("received", (moment) => {
-    const { has_timers, asks_first, requests: list } = moment.playground;
+    const { has_timers, asks_first, requests: list, cluster } = moment.playground;
+    if (cluster !== shownCluster) forgetChoices();
+    shownCluster = cluster;
     drawNodes(moment.members);
     drawRequests(list);
     [timers.checked, asks.checked] = [has_timers, asks_first];
@@ -137,7 +145,7 @@
     const used = Object.entries(OWN_ENTRIES).filter(([label]) => contents.includes(label));
     if ([...raft.cluster.members.values()].some(({ state, role }) => state === "up" && role === PRE_CANDIDATE[0])) used.push(PRE_CANDIDATE);
     redraw(glossary, used, () => used.map(([label, meaning]) => element("li", {}, `${label}: ${meaning}`)));
-    const whom = ids.length === rows.size ? "all others" : `${ids.length === 1 ? "node" : "nodes"} ${ids.join(", ")}`;
+    const whom = ids.length === rows.size ? "all others" : raft.nameNodes(ids);
     setText(starved, ids.length ? `The network loses the leader's new entries on their way to ${whom}.` : "");
   });
 })();

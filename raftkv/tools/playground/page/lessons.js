@@ -126,6 +126,7 @@
     const hasFocus = place.contains(document.activeElement) || (hasReturned && document.activeElement === document.body);
     const parts = lesson ? drawLesson(lesson, playground) : playground.is_free ? drawFree() : drawHome();
     place.replaceChildren(...parts.flat().filter(Boolean));
+    if (!lesson) setText(news, "");
     place.dataset.state = lesson?.state ?? "";
     if (hasReturned) place.querySelector(".lesson-list")?.parentElement.setAttribute("open", "");
     raft.markIndex(lesson?.steps.findLast((step) => step.result)?.index ?? 0);

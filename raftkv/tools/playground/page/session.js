@@ -72,11 +72,11 @@
     if (!hash.startsWith(LINK)) return poll();
     // One character too many is enough for the session to refuse it.
     raft.act({ do: "open", link: hash.slice(LINK.length, LINK.length + raft.data.link_max + 1) });
-    // A server's session outlives a reload, which must not open the link again. On the static page, only the link does.
+    // A server's session outlives a reload, which must not open the link again. The static page keeps its address up to date itself.
     if (!raft.data.downloads) history.replaceState(null, "", location.pathname);
   };
 
   addEventListener("hashchange", openLink);
   document.addEventListener("visibilitychange", poll);
-  document.addEventListener("DOMContentLoaded", openLink);
+  document.addEventListener("DOMContentLoaded", raft.continuesSession ? poll : openLink);
 })();

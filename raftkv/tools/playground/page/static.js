@@ -41,12 +41,38 @@ raft.connect = async () => {
     return python.pyimport("raftkv.tools.playground.browser").BrowserSession();
   };
 
+  // The session ends with the page, so the tab's storage carries it over a reload.
+  const STORAGE_KEY = `raftkv playground ${location.pathname}`;
+
+  const store = (session) => {
+    const saved = document.body.dataset.mode === "home" ? "" : session.save();
+    try {
+      sessionStorage.removeItem(STORAGE_KEY); // an older session must not stay if this one exceeds the quota
+      sessionStorage.setItem(STORAGE_KEY, JSON.stringify({ hash: location.hash, saved }));
+    } catch {
+      // Without storage, a reload opens the link in the address.
+    }
+  };
+
+  /** What `store` has saved, if this page continues the one that has stored it; else null. */
+  const readStored = () => {
+    try {
+      const stored = JSON.parse(sessionStorage.getItem(STORAGE_KEY));
+      const isNewVisit = performance.getEntriesByType("navigation")[0].type === "navigate";
+      return !isNewVisit && stored?.hash === location.hash ? stored.saved : null;
+    } catch {
+      return null;
+    }
+  };
+  const saved = readStored();
+  raft.continuesSession = saved !== null;
+
   const ADDRESS_INTERVAL_MS = 400; // browsers refuse more frequent changes
   let actions = 0;
   let inAddress = "";
   let writtenAt = -Infinity;
 
-  /** The session ends with the page, so the address links to the run. Browsers list each address in their history, so mere passing of time does not change it. */
+  /** The address links to the run, for a bookmark or another tab. Browsers list each address in their history, so mere passing of time does not change it. */
   const updateAddress = (session, { time, playground }) => {
     const state = JSON.stringify([actions, playground.requests, raft.cluster.events.at(-1)?.number, playground.rate ? null : time]);
     if (state === inAddress || playground.is_replaying || performance.now() - writtenAt < ADDRESS_INTERVAL_MS) return;
@@ -58,7 +84,10 @@ raft.connect = async () => {
 
   try {
     const session = await Promise.race([start(), failure]);
+    if (saved) session.restore(saved);
     raft.on("received", (moment) => updateAddress(session, moment));
+    addEventListener("pagehide", () => store(session));
+    document.addEventListener("visibilitychange", () => store(session)); // a browser may discard a hidden page without `pagehide`
     return {
       view: (known) => JSON.parse(session.view(JSON.stringify(known))),
       act: (action) => {

@@ -42,6 +42,17 @@ def test_link_of_format_1_still_opens():
     assert decode_link(sample) == (Script(2, 5, 3, frozenset({"current-term"}), steps), 21654, "1.3.0")
 
 
+def test_link_of_release_2_replays_changes_of_the_members(learner):
+    sample = (
+        "eNpVj0sKwzAMBe-itQiJEy-aqxgvDBY0VLWM82spvXvtLBpnJZg3T0KmQ1BN27SACjWGlRmNRa31rUdjjvEBLzACvSJLIvh"
+        "avPB9igQIQTzBqEva1bHz_qioGiZ6yna2hiL0tTAHF-e7LH9FFWW43E3Tcq7IfzzonXGkUtocr5mC7JyvW_sDmSdDLA"
+    )
+    view = learner.do("open", link=sample)
+    assert view["time"] == 55.593
+    assert [member["log"]["last"] for member in view["members"]] == [11, 11, 11, 10, 11, 11]
+    assert [member["membership"] for member in view["members"]] == ["voter"] * 3 + ["none"] + ["voter"] * 2
+
+
 BAD = {
     "damaged": [
         *("", "ü", link()[:-6], link()[:20] + "AA" + link()[22:], link() + "+", link() + "/"),

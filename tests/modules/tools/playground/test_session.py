@@ -1,7 +1,10 @@
 """Virtual time: freezing it, going message by message, and going back."""
 
+import json
+
 import pytest
 
+from raftkv.tools.playground.actions import ActionError
 from raftkv.tools.playground.cluster import MAX_SIZE
 from tests.modules.tools.playground.learner import Learner
 from tests.support.long_tests import LONG
@@ -71,3 +74,36 @@ def test_random_actions_break_no_guarantee_and_a_link_replays_them(learner, seed
     student = Learner()
     student.do("open", link=learner.link())
     assert student.picture() == learner.picture()
+
+
+def restored(learner):
+    other = Learner()
+    other.session.restore(json.loads(json.dumps(learner.session.save())))
+    return other
+
+
+def test_saved_session_may_be_longer_than_a_link():
+    learner = Learner(size=1)
+    for _ in range(121):
+        learner.wait(30)
+    learner.do("write", node=1, key="pet", value="owl")
+    with pytest.raises(ActionError, match="too long to share"):
+        learner.link()
+    assert restored(learner).picture() == learner.picture()
+
+
+def test_session_that_is_saved_during_a_replay_continues_at_its_end(learner):
+    learner.do("begin", lesson=11)
+    learner.take_steps(3)
+    replaying = Learner()
+    replaying.session.act({"do": "open", "link": learner.link()})
+    assert restored(replaying).picture() == learner.picture()
+
+
+def test_switch_keeps_the_work_after_the_present_moment(learner):
+    learner.wait(5)
+    learner.do("write", node=1, key="pet", value="owl")
+    _, end_ms = learner.wait(5)["playground"]["span_ms"]
+    learner.do("seek", time_ms=0)
+    learner.do("switch", rule="lease", on=False)
+    assert "pet=owl" in restored(learner).do("seek", time_ms=end_ms)["members"][0]["keys"]
