@@ -31,6 +31,11 @@ def _advice(version: str) -> str:
         return f"use `py -{version}`, which this installs: winget install Python.Python.{version}"
     root = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
     clone = shlex.quote(root)
+    if os.path.basename(root).startswith("pip-req-build-"):  # pip has unpacked an archive there, and deletes it
+        return (
+            f"repeat this after: {_uv_command()} venv --seed --allow-existing --python {version} ~/.venv-{version} "
+            f"&& . ~/.venv-{version}/bin/activate"
+        )
     if os.path.isdir(f"{root}/.venv/lib/python{version}"):
         return f"run: . {clone}/.venv/bin/activate"
     # Not .venv, which may be the user's own.

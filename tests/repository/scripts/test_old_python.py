@@ -102,6 +102,14 @@ def test_scripts_find_a_python_that_a_shim_hides(untouched, machine):
     assert required_python(machine, untouched).stdout == f"{machine.home}/python3.15\n"
 
 
+def test_advice_does_not_name_the_directory_into_which_pip_unpacks_an_archive(machine):
+    package = machine.home / "pip-req-build-1234" / "raftkv"
+    package.mkdir(parents=True)
+    done = machine.run_as_old_python(shutil.copy(ROOT / "raftkv/python_check.py", package), directory=machine.home)
+    assert_one_line(done, 1, "repeat this after: ")
+    assert "pip-req-build" not in done.stderr
+
+
 def test_front_door_recommends_the_environment_of_the_scripts(clone, machine):
     advice = machine.run_as_old_python("client.py", directory=clone.directory).stderr.partition("run: ")[2]
     done = machine.run("bash", "-ec", f'{advice} python "$0" --version', clone.directory / "client.py")
