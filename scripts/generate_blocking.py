@@ -58,7 +58,7 @@ def blocking_client(client: str, source: str) -> str:
     """Return client.py with the operations and the imports of `source`, which is async_client.py."""
     client = with_operations(client, source)
     imports = [ast.unparse(node) for node in ast.parse(source).body if isinstance(node, ast.Import | ast.ImportFrom)]
-    imports.remove("from raftkv.client.features import FEATURES")  # it stands before the others
+    imports.remove("from raftkv.client.features import LAZY_MODULES")  # it stands before the others
     imports += [without_async(each) for each in imports if "raftkv" in each]  # ruff removes the unused ones
     return client.replace("\nimport ", "\n".join(["", *imports, "import "]), 1)
 

@@ -1,12 +1,19 @@
 """The modules that `Client` and `AsyncClient` import only when a program first uses their feature.
 
-`get`, `set` and `close` must need none of them, since signal handlers and finalizers call these.
+An import is not reentrant. A signal handler that interrupts it finds a partial module, and a process that is forked
+during it waits for the module's lock for ever. So these modules are imported before a fork, and in a program that has
+signal handlers when it creates a client. `get`, `set` and `close` must need none of them, for handlers that come later.
 """
 
+import logging  # noqa: F401  its own hook for forks takes a lock that imports need, so it has to run after ours
+import os
+import signal
+from contextlib import suppress
+from functools import cache
+from importlib import import_module
 from typing import Final
 
 FEATURES: Final = [
-    "raftkv.client.backup_file",
     "raftkv.client.coordination.holds.elections",
     "raftkv.client.coordination.holds.leases",
     "raftkv.client.coordination.holds.locks",
@@ -36,3 +43,27 @@ FEATURES: Final = [
     "raftkv.client.watches.watch",
     "raftkv.wire.etcd.rpc_pb2",
 ]
+LAZY_MODULES: Final = [*FEATURES, "raftkv.client.backup_file"]
+"""A backup needs a node's storage code, which is too large to import in advance."""
+
+
+@cache
+def _import_all() -> None:
+    for name in FEATURES:
+        import_module(name)
+
+
+def _try_to_import_all() -> None:
+    with suppress(Exception):  # the caller may itself have interrupted an import; a feature's first use tries again
+        _import_all()
+
+
+def prepare_for_signals() -> None:
+    """Import all features if the program has a signal handler, which may use them."""
+    handlers = map(signal.getsignal, signal.valid_signals())
+    if any(callable(each) and each is not signal.default_int_handler for each in handlers):
+        _try_to_import_all()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(before=_try_to_import_all)  # the hook that is registered last runs first

@@ -121,6 +121,76 @@ print("colorsys" in sys.modules, "wave" in sys.modules)
     assert output_of(tmp_path, "-c", program, mode="all") == "False True\n"
 
 
+DURING_IMPORT = """
+import os, signal, sys, threading, warnings
+from raftkv import Client
+
+sys.addaudithook(lambda event, details: event == "import" and details[0].endswith(".holds.loss") and meanwhile())
+"""
+SIGNAL = """
+def meanwhile():
+    if "client" in globals():
+        signal.raise_signal(signal.SIGUSR1)
+
+signal.signal(signal.SIGUSR1, lambda *_: client.queue("jobs"))
+client = Client("127.0.0.1:1")
+client.lock("lock")
+signal.raise_signal(signal.SIGUSR1)
+print("done")
+"""
+
+
+def test_signal_handler_never_meets_a_half_imported_feature(tmp_path):
+    assert output_of(tmp_path, "-c", DURING_IMPORT + SIGNAL) == "done\n"
+
+
+FORK = """
+importing, forking = threading.Event(), threading.Event()
+def meanwhile():
+    importing.set()
+    forking.wait()
+
+client = Client("127.0.0.1:1")
+threading.Thread(target=lambda: client.queue("jobs")).start()
+importing.wait()
+os.register_at_fork(before=forking.set)
+warnings.simplefilter("ignore")  # Python warns of forks beside threads
+if not (child := os.fork()):
+    signal.alarm(60)
+    client.queue("jobs")
+    os._exit(0)
+print(os.waitpid(child, 0)[1])
+"""
+
+
+def test_process_that_is_forked_during_a_features_import_can_use_it(tmp_path):
+    assert output_of(tmp_path, "-c", DURING_IMPORT + FORK) == "0\n"
+
+
+TWO_THREADS = """
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from importlib._bootstrap import _module_locks
+from raftkv import Client
+
+def use_lock_meanwhile(event, details):
+    global other
+    if event == "import" and details[0] == "raftkv.client.keys.views":
+        other = pool.submit(lambda: client.lock("lock"))
+        while not (other.done() or any(getattr(lock(), "waiters", None) for lock in [*_module_locks.values()])):
+            pass  # until the other thread has finished, or waits for this import
+
+client = Client("127.0.0.1:1")
+sys.addaudithook(use_lock_meanwhile)
+with ThreadPoolExecutor() as pool:
+    print(type(client.view("view/")).__name__, type(other.result()).__name__)
+"""
+
+
+def test_two_threads_can_use_different_features_for_the_first_time_at_once(tmp_path):
+    assert output_of(tmp_path, "-c", TWO_THREADS) == "View Lock\n"
+
+
 ON_LOST = """
 import asyncio, sys, threading
 from raftkv import AsyncClient, Client

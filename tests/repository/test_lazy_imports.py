@@ -4,7 +4,7 @@ import ast
 import subprocess
 import sys
 
-from raftkv.client.features import FEATURES
+from raftkv.client.features import LAZY_MODULES
 from tests.repository.test_compiled_modules import MODULES as COMPILED
 from tests.support.copies import ROOT
 from tests.support.long_tests import quick_test
@@ -21,7 +21,7 @@ def without_effect(source):
     for node in ast.parse(source).body:
         match node:
             case ast.Assign([ast.Name("__lazy_modules__")], names):
-                listed = {*(FEATURES if ast.unparse(names) == "FEATURES" else ast.literal_eval(names))}
+                listed = {*(LAZY_MODULES if ast.unparse(names) == "LAZY_MODULES" else ast.literal_eval(names))}
             case ast.Import(names):
                 listed -= {each.name for each in names}
             case ast.ImportFrom(module):
