@@ -36,7 +36,7 @@ from raftkv.core.state.machine import FrozenState, StateMachine
 from raftkv.core.state.snapshot_format import check, decode, encode, meta_of
 from raftkv.core.state.sorting import replay
 from raftkv.core.storage import Storage
-from raftkv.core.storage.compressed_backup import CompressedBackup, opened_backup
+from raftkv.core.storage.compressed_backup import COMPRESSED_SUFFIX, CompressedBackup, opened_backup
 from raftkv.core.storage.damage import is_damage
 from raftkv.core.storage.data_directory import (
     IDENTITY,
@@ -145,7 +145,8 @@ def read_backup(path: str, progress: Progress, fingerprint: bytes = b"") -> Back
             return _read_etcds_member(member, progress)
     advice = "copy the original file again, or take another backup"
     if not os.path.exists(path):
-        advice = "check the name"
+        compressed = path + COMPRESSED_SUFFIX
+        advice = f"did you mean {compressed}?" if os.path.exists(compressed) else "check the name"
     elif os.path.isdir(path):
         advice = "name one of the backup files in it"
     with _advising(advice), disk_errors(path), _locked(path), _opened(path) as file:

@@ -468,6 +468,8 @@ def test_compressed_backup_is_not_called_damaged(admin: Admin, backup: Path, pro
 
 def test_file_of_another_type_is_refused(admin: Admin, tmp_path: Path):
     assert "missing: No such file or directory; check the name" in admin.refused("restore", "missing", "1", *ADDRESSES)
+    Path("missing.zst").touch()
+    assert "did you mean missing.zst?" in admin.refused("restore", "missing", "1", *ADDRESSES)
     assert ": Is a directory; name one of the backup files" in admin.refused("restore", ".", "1", *ADDRESSES)
     Path("text").write_text("SET k v\n" * 100)
     assert "text: damaged at byte 0: this is not a snapshot" in admin.refused("restore", "text", "1", *ADDRESSES)
