@@ -4,12 +4,14 @@ pip checks the version of an installed package, but not that of a clone. Python 
 this file and __init__.py keep to its syntax.
 """
 
-__lazy_modules__ = ["shlex", "shutil"]
+__lazy_modules__ = ["contextlib", "shlex", "shutil", "subprocess"]
 
 import os
 import shlex
 import shutil
+import subprocess
 import sys
+from contextlib import suppress
 
 _OLDEST = (3, 15)
 
@@ -26,24 +28,29 @@ def _uv_command() -> str:
     return "curl -LsSf https://astral.sh/uv/install.sh | sh && ~/.local/bin/uv"
 
 
+def _venv_command(version: str) -> str:
+    """Return a command that makes an environment, with the machine's own Python if it has that version."""
+    for python in shutil.which(f"python{version}"), os.path.expanduser(f"~/.local/bin/python{version}"):
+        with suppress(OSError):  # run it, since a version manager's shim may lack that version
+            if python and subprocess.call([python, "-c", "import ensurepip"], stderr=subprocess.DEVNULL) == 0:
+                return f"{shlex.quote(python)} -m venv"
+    return f"{_uv_command()} venv --seed --allow-existing --python {version}"
+
+
 def _advice(version: str) -> str:
     if os.name == "nt":
         return f"use `py -{version}`, which this installs: winget install Python.Python.{version}"
     root = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
-    clone = shlex.quote(root)
     if os.path.basename(root).startswith("pip-req-build-"):  # pip has unpacked an archive there, and deletes it
-        return (
-            f"repeat this after: {_uv_command()} venv --seed --allow-existing --python {version} ~/.venv-{version} "
-            f"&& . ~/.venv-{version}/bin/activate"
-        )
+        return f"repeat this after: {_venv_command(version)} ~/.venv-{version} && . ~/.venv-{version}/bin/activate"
+    clone = shlex.quote(root)
     if os.path.isdir(f"{root}/.venv/lib/python{version}"):
         return f"run: . {clone}/.venv/bin/activate"
     # Not .venv, which may be the user's own.
     environment = f"{clone}/.venv-{version}"
-    return (
-        f"run: {_uv_command()} venv --seed --allow-existing --python {version} {environment} "
-        f"&& . {environment}/bin/activate && pip install -e {clone}"
-    )
+    if os.path.exists(f"{root}/.venv-{version}/bin/raftkv"):
+        return f"run: . {environment}/bin/activate"
+    return f"run: {_venv_command(version)} {environment} && . {environment}/bin/activate && pip install -e {clone}"
 
 
 if sys.version_info < _OLDEST:

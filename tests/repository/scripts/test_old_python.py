@@ -110,6 +110,12 @@ def test_advice_does_not_name_the_directory_into_which_pip_unpacks_an_archive(ma
     assert "pip-req-build" not in done.stderr
 
 
+def test_advice_uses_a_python_that_the_machine_has(untouched, machine):
+    (python := machine.home / ".local/bin/python3.15").parent.mkdir(parents=True)
+    python.symlink_to(sys.executable)
+    assert f"run: {python} -m venv " in machine.run_as_old_python("client.py", directory=untouched).stderr
+
+
 def test_front_door_recommends_the_environment_of_the_scripts(clone, machine):
     advice = machine.run_as_old_python("client.py", directory=clone.directory).stderr.partition("run: ")[2]
     done = machine.run("bash", "-ec", f'{advice} python "$0" --version', clone.directory / "client.py")
@@ -126,12 +132,23 @@ def test_real_old_python_gets_as_far_as_the_check(untouched, old_python, command
     assert_one_line(run([old_python, "-B", *command.split()], untouched), 1, "needs Python 3.15 or newer")
 
 
+@pytest.mark.parametrize("module", ["raftkv.tools.daemon.main", "raftkv.tools.etcd.main"])
+def test_command_of_an_editable_installation_gets_as_far_as_the_check(untouched, old_python, module):
+    assert_one_line(run([old_python, "-Bc", f"import {module}"], untouched), 1, "needs Python 3.15 or newer")
+
+
+@pytest.mark.parametrize("name", ["Client", "RaftNode"])
+def test_library_says_which_python_it_needs(untouched, old_python, name):
+    done = run([old_python, "-Bc", f"from raftkv import {name}"], untouched)
+    assert done.stderr.splitlines()[-1].startswith("ImportError: raftkv needs Python 3.15 or newer")
+
+
 @long_test
 def test_pip_shows_the_advice(untouched, old_python, tmp_path):
     subprocess.run([old_python, "-m", "venv", "--without-pip", tmp_path], check=True)
     done = run([sys.executable, "-m", "pip", "--python", str(tmp_path), "install", "."], untouched, 120)
     assert done.status == 1
-    assert "venv --seed --allow-existing --python 3.15" in done.stderr
+    assert ".venv-3.15/bin/activate && pip install -e " in done.stderr
 
 
 @merge_test
