@@ -60,9 +60,14 @@ def _try_to_import_all() -> None:
 
 def prepare_for_signals() -> None:
     """Import all features if the program has a signal handler, which may use them."""
-    handlers = map(signal.getsignal, signal.valid_signals())
-    if any(callable(each) and each is not signal.default_int_handler for each in handlers):
+    if any(_is_of_program(signal.getsignal(number)) for number in signal.valid_signals()):
         _try_to_import_all()
+
+
+def _is_of_program(handler: object) -> bool:
+    """Whether this is a signal handler other than those of Python and of raftkv's commands, which use no client."""
+    is_ours = str(getattr(handler, "__module__", "")).startswith("raftkv.")
+    return callable(handler) and handler is not signal.default_int_handler and not is_ours
 
 
 if hasattr(os, "register_at_fork"):

@@ -97,16 +97,18 @@ UNUSED = {
     *("raftkv.core.raft.types", "raftkv.tools.doctor.report"),
 }
 GET = {
-    "program": "import raftkv\nwith raftkv.Client(sys.argv[1]) as client: client.get('k')",
-    "command": "from raftkv.__main__ import main; main([sys.argv[1], 'GET', 'k'])",
+    "program.py": "import raftkv\nwith raftkv.Client(sys.argv[1]) as client: client.get('k')",
+    "raftkv": "from raftkv.__main__ import main; main([sys.argv[1], 'GET', 'k'])",
 }
 
 
 @pytest.mark.builtin_transport
-@pytest.mark.parametrize("way", GET)
-def test_first_get_imports_no_other_feature(way, address, tmp_path):
-    program = f"import sys; had = {{*sys.modules}}\n{GET[way]}\nprint({UNUSED} & sys.modules.keys() - had)"
-    assert output_of(tmp_path, "-c", program, address).splitlines()[-1] == "set()"
+@pytest.mark.parametrize("name", GET)
+def test_first_get_imports_no_other_feature(name, address, tmp_path):
+    program = f"import sys; had = {{*sys.modules}}\n{GET[name]}\nprint({UNUSED} & sys.modules.keys() - had)"
+    (script := tmp_path / "bin" / name).parent.mkdir()  # the command's start depends on its file's name
+    script.write_text(program)
+    assert output_of(tmp_path, script, address).splitlines()[-1] == "set()"
 
 
 def test_programs_own_imports_stay_lazy_and_keep_their_filter(tmp_path):
