@@ -18,11 +18,13 @@ from raftkv.server.config import fields
 from raftkv.server.config.node_config import FIELDS
 
 WIDTH = 120
+EXAMPLE = "LEASE_DURATION"
+"""The only key that config.ini sets. The others are comments, so that a copy follows the defaults of later releases."""
 
 
 def with_declarations(ini: str, declared: Mapping[str, dataclasses.Field[Any]]) -> str:
     """Return the text of config.ini with the declared defaults and ranges. A new setting follows its predecessor."""
-    if unknown := [key for key in re.findall(r"(?m)^(\w+) =", ini) if key.lower() not in declared]:
+    if unknown := [key for key in re.findall(r"(?m)^(?:# )?(\w+) =.*\n(?!.)", ini) if key.lower() not in declared]:
         sys.exit(f"NodeConfig does not declare {unknown[0]}: remove it from config.ini")
     paragraphs = ini.strip().split("\n\n")
     position = paragraphs.index("[DEFAULT]") + 1  # the first heading
@@ -34,8 +36,7 @@ def with_declarations(ini: str, declared: Mapping[str, dataclasses.Field[Any]]) 
             position += 1
             paragraphs.insert(position, "")
         comment = paragraphs[position].rpartition("\n")[0] or first_comment(field)
-        # A copy of the file must not set the limits that follow the machine.
-        setting = f"{'# ' if fields.is_derived(field.default) else ''}{key} = {fields.show_plain(field.default)}"
+        setting = f"{'' if key == EXAMPLE else '# '}{key} = {fields.show_plain(field.default)}"
         paragraphs[position] = f"{with_range(comment, field)}\n{setting}".rstrip()
     return "\n\n".join(paragraphs) + "\n"
 

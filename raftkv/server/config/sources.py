@@ -170,8 +170,11 @@ def _prepared(line: str) -> str:
     """Rewrite a line that configparser would misread.
 
     configparser takes # and ; for the start of a comment even within quotes, so a quoted value is percent-encoded. It
-    also accepts [DEFAULT] only in capitals.
+    also accepts [DEFAULT] only in capitals. And it takes an indented line for the rest of the value above, but removing
+    the # from a line of the template leaves a space before the key.
     """
+    if (start := re.match(r"\s+(\w+)\s*([=:])", line)) and (start[2] == "=" or start[1].lower() in FIELDS):
+        line = line.lstrip()
     if quoted := _QUOTED.fullmatch(line):
         return f'{quoted["key"]}"{quote(quoted["value"])}"'
     return re.sub(r"(?i)^\s*\[default\]", "[DEFAULT]", line)

@@ -47,8 +47,27 @@ DERIVED_KEYS = [
 
 
 def all_set():
-    """The file's text, with the limits set that it has commented out."""
-    return re.sub(rf"(?m)^# (?=({'|'.join(DERIVED_KEYS)}) = \d+$)", "", (ROOT / "config.ini").read_text())
+    """The file's text, with the settings set that it has commented out."""
+    return re.sub(r"(?m)^# (?=\w+ =.*\n(?!.))", "", (ROOT / "config.ini").read_text())
+
+
+def test_a_copy_of_the_file_follows_later_defaults():
+    lines = (ROOT / "config.ini").read_text().splitlines()
+    assert [line.split()[0] for line in lines if line and not line.startswith("#")] == ["[DEFAULT]", "LEASE_DURATION"]
+
+
+@pytest.mark.parametrize("removed", ["# ", "#"])
+def test_removing_the_comment_sign_sets_a_key(config_file, removed):
+    text = (ROOT / "config.ini").read_text().replace("# LEASES = auto", "# LEASES = off".removeprefix(removed))
+    config_file.write_text(text)
+    assert load_config(config_file) == NodeConfig(leases="off")
+
+
+def test_an_indented_line_without_a_key_continues_the_value(config_file):
+    config_file.write_text("  CLIENT_LISTEN = kv1:2379,\n    kv1:2479\n  LEASES: off\n")
+    config = load_config(config_file)
+    assert config.client_listen.split() == ["kv1:2379,", "kv1:2479"]
+    assert config.leases == "off"
 
 
 def test_the_files_values_are_the_defaults_key_by_key(config_file):
