@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import threading
 
 import pytest
 
@@ -25,7 +26,7 @@ CONTROLS = """[...document.querySelectorAll("button, input, select, summary")]
 
 
 @pytest.fixture(scope="module")
-def site(browser, tmp_path_factory):
+def site_directory(browser, tmp_path_factory):
     """Has the page in a folder, as GitHub Pages does, and once more without Python."""
     if not shutil.which("npm"):
         pytest.skip("npm is not installed")
@@ -34,7 +35,12 @@ def site(browser, tmp_path_factory):
         for folder in ["playground"] + ["incomplete"] * (not name.endswith(".wasm")):
             (directory / folder / name).parent.mkdir(parents=True, exist_ok=True)
             (directory / folder / name).write_bytes(content)
-    with static_server(directory) as (address, _):
+    return directory
+
+
+@pytest.fixture(scope="module")
+def site(site_directory):
+    with static_server(site_directory) as (address, _):
         yield address
 
 
@@ -235,21 +241,98 @@ def test_reload_keeps_the_present_moment_and_time_goes_on(page):
     assert page.run(copies("pet=owl", ".applied")) == 5
 
 
-def test_reload_keeps_the_work_after_the_moment_of_the_slider(page):
+def test_reload_after_going_back_opens_the_end_of_the_run(page):
     experiment(page)
     write(page, "cat")
     earlier = page.run("Math.round(raft.cluster.time * 1000)")
     act(page, "next")
     write(page, "owl")
     end = page.run("Math.round(raft.cluster.time * 1000)")
-    act(page, "seek", time_ms=earlier)
     for _ in range(2):
+        act(page, "seek", time_ms=earlier)
+        page.wait_for(f"raft.cluster.time === {earlier / 1000} && {copies('pet=owl')} === 0", 20)
         reload(page)
-        page.wait_for(f"raft.cluster.time === {earlier / 1000}", 20)
+        page.wait_for(f"raft.cluster.time === {end / 1000} && {copies('pet=owl', '.applied')} === 1", 20)
         assert page.run("[raft.speed, Number(document.querySelector('#replay [type=range]').max)]") == [0, end]
-    assert page.run(copies("pet=owl")) == 0
-    act(page, "seek", time_ms=end)
-    page.wait_for(f"{copies('pet=owl', '.applied')} === 1")
+
+
+def test_link_that_is_shared_after_going_back_opens_at_its_moment(page, address):
+    teacher = Learner()
+    teacher.do("restart")
+    teacher.wait(10)
+    teacher.do("write", node=1, key="pet", value="owl")
+    teacher.do("seek", time_ms=8000)
+    page.open("about:blank")
+    page.open(f"{address}#run={teacher.link()}")
+    page.wait_for("raft.cluster.time === 8 && !document.getElementById('notice').textContent", 300)
+    assert page.run(f"[raft.speed, {copies('pet=owl')}]") == [0, 0]
+
+
+def test_static_page_keeps_the_work_if_its_address_changes_during_a_slow_reload(site_directory, new_page):
+    may_respond = threading.Event()
+
+    def delay_page(path):
+        if path == "/?address-has-changed":
+            may_respond.set()
+        elif path == "/playground/":
+            may_respond.wait(60)
+
+    may_respond.set()
+    with static_server(site_directory, delay_page) as (address, _):
+        page = new_page()
+        page.open(address + "playground/")
+        page.wait_for("document.body.dataset.mode", 300)
+        experiment(page)
+        write(page, "owl")
+        page.wait_for("location.hash")
+        may_respond.clear()
+        page.run("""window.isOld = true;
+            const before = location.href;
+            location.reload();
+            raft.act({do: "write", node: 1, key: "pet", value: "cat"});
+            const timer = setInterval(() => {
+                if (location.href === before) return;
+                clearInterval(timer);
+                fetch("/?address-has-changed");
+            }, 10)""")
+        page.wait_for("!window.isOld && document.body?.dataset.mode", 300)
+        assert may_respond.is_set()
+        page.wait_for(f"{copies('pet=owl')} > 0 && {copies('pet=cat')} > 0", 20)
+
+
+@pytest.mark.parametrize("change", ["delete saved.percent", "saved.run[0] = 0"], ids=["shape", "format"])
+def test_static_page_opens_its_link_if_the_stored_session_is_unreadable(site, new_page, change):
+    teacher = Learner()
+    teacher.do("begin", lesson=7)
+    page = new_page()
+    page.open(f"{site}playground/#run={teacher.link()}")
+    page.wait_for("document.body.dataset.mode === 'lesson'", 300)
+    source = f"""for (const [key, text] of Object.entries(sessionStorage)) {{
+        const stored = JSON.parse(text);
+        const saved = JSON.parse(stored.saved);
+        {change};
+        sessionStorage.setItem(key, JSON.stringify({{...stored, saved: JSON.stringify(saved)}}));
+        window.isChanged = true;
+    }}"""
+    page.call("Page.addScriptToEvaluateOnNewDocument", source=source)
+    reload(page)
+    assert page.run("[window.isChanged, document.body.dataset.mode, sessionStorage.length]") == [True, "lesson", 0]
+    assert page.run("location.hash").startswith("#run=")
+
+
+def test_static_page_that_is_reloaded_while_it_loads_opens_the_new_link(site, new_page):
+    teacher = Learner()
+    teacher.do("begin", lesson=7)
+    page = new_page()
+    page.open(site + "playground/")
+    page.wait_for("document.body.dataset.mode", 300)
+    experiment(page)
+    page.open("about:blank")
+    stall = page.call("Page.addScriptToEvaluateOnNewDocument", source="window.fetch = () => new Promise(() => {})")
+    page.open(f"{site}playground/#run={teacher.link()}")
+    page.call("Page.removeScriptToEvaluateOnNewDocument", **stall)
+    reload(page)
+    assert page.run("document.body.dataset.mode") == "lesson"
 
 
 def test_link_that_is_opened_wins_over_the_run_of_the_tab(page, address):
@@ -274,6 +357,16 @@ def test_node_that_does_not_know_of_its_removal_is_shown_as_removed(page, fault)
     act(page, "kill", node=1)
     act(page, "kill", node=2)
     assert roles(page) == ["stopped", "stopped", "stopped", "removed", "removed"]
+
+
+def test_buttons_that_cannot_work_for_a_node_are_disabled(page):
+    experiment(page)
+    remove(page, 5)
+    act(page, "kill", node=4)
+    act(page, "pause", node=3)
+    disabled = [texts(page, f'.nodes [aria-label="Node {node}"] :disabled') for node in (2, 3, 4, 5)]
+    assert disabled[:3] == [[], ["Time out", "Snapshot"], ["Pause", "Time out", "Snapshot"]]
+    assert "Remove" in disabled[3]
 
 
 def test_logs_and_picture_have_the_same_roles_while_the_members_change(page):

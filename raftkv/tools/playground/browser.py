@@ -1,7 +1,6 @@
 """The session of the static page, which calls it under Pyodide (page/static.js). It exchanges only text."""
 
 import json
-from contextlib import suppress
 
 from raftkv.tools.playground.actions import ActionError
 from raftkv.tools.playground.session import PlaygroundSession
@@ -24,10 +23,13 @@ class BrowserSession:
     def save(self) -> str:
         return json.dumps(self._session.save())
 
-    def restore(self, saved: str) -> None:
-        """Continue the session that `save` has returned before a reload, unless this version cannot play it."""
-        with suppress(ActionError):
+    def restore(self, saved: str) -> bool:
+        """Continue the session that `save` has returned before a reload. Returns whether this version can read it."""
+        try:
             self._session.restore(json.loads(saved))
+        except ActionError, ValueError, TypeError:
+            return False
+        return True
 
     def act(self, action: str) -> str:
         try:

@@ -7,7 +7,7 @@ the run again from its beginning.
 import os
 import random
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import asdict, replace
 from typing import Any, Final
 
@@ -30,6 +30,7 @@ _ACTIONS: Final[Signatures] = {
     "speed": {"percent": int},
     "next": {},
     "seek": {"time_ms": int},
+    "skip_to_end": {},
     "share": {},
     "open": {"link": str},
 }
@@ -81,6 +82,11 @@ class PlaygroundSession:
     def _present_ms(self) -> int:
         """The time of the cluster; during a replay, the time at which the replay ends."""
         return max(self._run.cluster.now_ms, self._target_ms)
+
+    @property
+    def _end_ms(self) -> int:
+        """The latest time that the run has reached, or is about to reach in a replay."""
+        return max(self._horizon_ms, self._present_ms)
 
     @property
     def _rate(self) -> float:
@@ -152,19 +158,24 @@ class PlaygroundSession:
     def save(self) -> dict[str, Any]:
         """Return a JSON value for `restore`. Unlike a link, it includes the actions after the present moment."""
         return {
-            "run": run_to_json(self._run.script, max(self._horizon_ms, self._present_ms)),
-            "time_ms": self._present_ms,
+            "run": run_to_json(self._run.script, self._end_ms),
             "is_frozen": self._is_frozen,
             "percent": self._percent,
         }
 
-    def restore(self, saved: Mapping[str, Any]) -> None:
-        """Continue a saved session. Raises ActionError if this version cannot play its run."""
-        shared = run_from_json(saved["run"])
-        self._load_shared(shared._replace(time_ms=saved["time_ms"]))
-        self._horizon_ms = shared.time_ms
-        self._is_frozen = saved["is_frozen"]
-        self._percent = saved["percent"]
+    def restore(self, saved: object) -> None:
+        """Continue a saved session at the end of its run.
+
+        Raises ActionError, ValueError or TypeError, and changes nothing, if this version cannot read the value.
+        """
+        match saved:
+            case {"run": run, "is_frozen": bool(is_frozen), "percent": int(percent)}:
+                shared = run_from_json(run)
+                self._speed(percent)
+                self._load_shared(shared)
+                self._is_frozen = is_frozen
+            case _:
+                raise ActionError("this is not a saved session")
 
     def act(self, action: object) -> None:
         """Carry out an action of the page. Raises ActionError."""
@@ -253,3 +264,6 @@ class PlaygroundSession:
         if self._target_ms < self._run.cluster.now_ms:
             self._replay(self._run.script, self._target_ms)
         self._is_frozen = True
+
+    def _skip_to_end(self) -> None:
+        self._target_ms = self._end_ms

@@ -30,11 +30,15 @@ def local_command():
 
 
 @contextmanager
-def static_server(directory):
+def static_server(directory, before_response=lambda path: None):
     """Yields the address of the directory, and a list of the paths that have been fetched."""
     fetched = []
 
     class Handler(SimpleHTTPRequestHandler):
+        def do_GET(self):
+            before_response(self.path)
+            super().do_GET()
+
         def log_message(self, *_):
             fetched.append(self.path)
 

@@ -64,9 +64,9 @@
     const run = button("", () => ({ do: row.isStopped ? "start" : "kill", node: id }));
     const pause = button("", () => ({ do: row.isPaused ? "resume" : "pause", node: id }));
     const expire = button("Time out", () => ({ do: "expire", node: id }), { title: "Let its election timer run out now" });
-    const rare = Object.entries({ snapshot: "Snapshot", wipe: "Wipe disk", remove: "Remove" }).map(([name, text]) => button(text, { do: name, node: id }));
-    const row = { chosen, run, pause, expire, option: element("option", { value: id }, id) };
-    row.item = element("div", { role: "group", "aria-label": `Node ${id}` }, element("label", {}, chosen, `Node ${id}`), run, pause, expire, rare);
+    const [snapshot, wipe, remove] = Object.entries({ snapshot: "Snapshot", wipe: "Wipe disk", remove: "Remove" }).map(([name, text]) => button(text, { do: name, node: id }));
+    const row = { chosen, run, pause, expire, snapshot, remove, option: element("option", { value: id }, id) };
+    row.item = element("div", { role: "group", "aria-label": `Node ${id}` }, element("label", {}, chosen, `Node ${id}`), run, pause, expire, snapshot, wipe, remove);
     return row;
   };
 
@@ -91,6 +91,8 @@
       setText(row.pause, row.isPaused ? "Resume" : "Pause");
       row.pause.disabled = row.isStopped;
       row.expire.disabled = row.isStopped || row.isPaused || member.role === "leader";
+      row.snapshot.disabled = row.isStopped || row.isPaused;
+      row.remove.disabled = member.membership === "none";
     }
     const leader = raft.leader(members);
     if (leader && !isNodeChosen && document.activeElement !== node) node.value = leader.id;

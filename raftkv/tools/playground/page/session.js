@@ -44,13 +44,13 @@
   };
   const poll = () => document.hidden || enqueue(refresh);
 
-  /** Carries out actions, up to the first that is not possible, and shows their effect. */
-  raft.act = (...actions) => {
+  /** Like `raft.act`, but asks for the actions only when the session is connected. */
+  const carryOut = (chooseActions) => {
     waitingActions++;
     return enqueue(async () => {
       waitingActions--;
       problem.replaceChildren();
-      for (const action of actions) {
+      for (const action of chooseActions()) {
         const { error } = await session.act(action);
         if (!error) continue;
         const close = element("button", { type: "button", class: "plain", onclick: () => problem.replaceChildren() }, "Close");
@@ -61,22 +61,33 @@
     });
   };
 
+  /** Carries out actions, up to the first that is not possible, and shows their effect. */
+  raft.act = (...actions) => carryOut(() => actions);
+
   /** `actions` is an action, a list of them, or a function that returns either. */
   raft.button = (text, actions, attributes = {}) =>
     element("button", { type: "button", onclick: () => raft.act(...[typeof actions === "function" ? actions() : actions].flat()), ...attributes }, text);
 
   raft.linkTo = (run) => `${location.origin}${location.pathname}${LINK}${run}`;
 
-  const openLink = ({ newURL = location.href }) => {
-    const { hash } = new URL(newURL); // the static page may have rewritten its address since
-    if (!hash.startsWith(LINK)) return poll();
-    // One character too many is enough for the session to refuse it.
-    raft.act({ do: "open", link: hash.slice(LINK.length, LINK.length + raft.data.link_max + 1) });
+  /** Returns the action that opens the link in this address; null if it has none. */
+  const takeLink = (address) => {
+    const { hash } = new URL(address);
+    if (!hash.startsWith(LINK)) return null;
     // A server's session outlives a reload, which must not open the link again. The static page keeps its address up to date itself.
     if (!raft.data.downloads) history.replaceState(null, "", location.pathname);
+    // One character too many is enough for the session to refuse it.
+    return { do: "open", link: hash.slice(LINK.length, LINK.length + raft.data.link_max + 1) };
   };
 
-  addEventListener("hashchange", openLink);
+  addEventListener("hashchange", ({ newURL }) => {
+    const opening = takeLink(newURL); // the static page may have rewritten its address since
+    if (opening) raft.act(opening);
+  });
   document.addEventListener("visibilitychange", poll);
-  document.addEventListener("DOMContentLoaded", raft.continuesSession ? poll : openLink);
+  document.addEventListener("DOMContentLoaded", () => {
+    const opening = takeLink(location.href);
+    // A run continues at its end. At an earlier moment, the reader's next action would discard the later ones.
+    carryOut(() => [opening && !session.isRestored ? opening : { do: "skip_to_end" }]);
+  });
 })();

@@ -44,28 +44,40 @@ raft.connect = async () => {
   // The session ends with the page, so the tab's storage carries it over a reload.
   const STORAGE_KEY = `raftkv playground ${location.pathname}`;
 
+  const forget = () => {
+    try {
+      sessionStorage.removeItem(STORAGE_KEY);
+    } catch {
+      // Without storage, there is nothing to forget.
+    }
+  };
+
   const store = (session) => {
     const saved = document.body.dataset.mode === "home" ? "" : session.save();
+    forget(); // an older session must not stay if this one exceeds the quota
     try {
-      sessionStorage.removeItem(STORAGE_KEY); // an older session must not stay if this one exceeds the quota
       sessionStorage.setItem(STORAGE_KEY, JSON.stringify({ hash: location.hash, saved }));
     } catch {
       // Without storage, a reload opens the link in the address.
     }
   };
 
-  /** What `store` has saved, if this page continues the one that has stored it; else null. */
-  const readStored = () => {
+  const visit = performance.getEntriesByType("navigation")[0]?.type;
+  if (visit !== "reload" && visit !== "back_forward") forget();
+  addEventListener("hashchange", forget);
+
+  /** Removes what `store` has saved, and returns it if this page continues the one that has stored it; else null. */
+  const takeStored = () => {
     try {
-      const stored = JSON.parse(sessionStorage.getItem(STORAGE_KEY));
-      const isNewVisit = performance.getEntriesByType("navigation")[0].type === "navigate";
-      return !isNewVisit && stored?.hash === location.hash ? stored.saved : null;
+      const { hash, saved } = JSON.parse(sessionStorage.getItem(STORAGE_KEY));
+      // A reload has the address from when it began, and the old page may have changed its address after that.
+      return typeof saved === "string" && (visit === "reload" || hash === location.hash) ? saved : null;
     } catch {
       return null;
+    } finally {
+      forget();
     }
   };
-  const saved = readStored();
-  raft.continuesSession = saved !== null;
 
   const ADDRESS_INTERVAL_MS = 400; // browsers refuse more frequent changes
   let actions = 0;
@@ -84,11 +96,13 @@ raft.connect = async () => {
 
   try {
     const session = await Promise.race([start(), failure]);
-    if (saved) session.restore(saved);
+    const saved = takeStored();
+    const isRestored = saved === "" || (saved !== null && session.restore(saved));
     raft.on("received", (moment) => updateAddress(session, moment));
     addEventListener("pagehide", () => store(session));
     document.addEventListener("visibilitychange", () => store(session)); // a browser may discard a hidden page without `pagehide`
     return {
+      isRestored,
       view: (known) => JSON.parse(session.view(JSON.stringify(known))),
       act: (action) => {
         actions++;

@@ -5,6 +5,7 @@ import json
 import pytest
 
 from raftkv.tools.playground.actions import ActionError
+from raftkv.tools.playground.browser import BrowserSession
 from raftkv.tools.playground.cluster import MAX_SIZE
 from tests.modules.tools.playground.learner import Learner
 from tests.support.long_tests import LONG
@@ -106,4 +107,14 @@ def test_switch_keeps_the_work_after_the_present_moment(learner):
     _, end_ms = learner.wait(5)["playground"]["span_ms"]
     learner.do("seek", time_ms=0)
     learner.do("switch", rule="lease", on=False)
-    assert "pet=owl" in restored(learner).do("seek", time_ms=end_ms)["members"][0]["keys"]
+    view = restored(learner).view()
+    assert view["time"] == end_ms / 1000
+    assert "pet=owl" in view["members"][0]["keys"]
+
+
+@pytest.mark.parametrize("damage", [{"run": []}, {"run": 1}, {"percent": 0}, {"percent": "1"}, {"is_frozen": None}])
+def test_unreadable_session_is_refused_and_changes_nothing(learner, damage):
+    learner.do("begin", lesson=7)
+    session = BrowserSession()
+    assert not session.restore(json.dumps(learner.session.save() | damage))
+    assert json.loads(session.view("{}"))["lesson"] is None
