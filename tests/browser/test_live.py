@@ -20,6 +20,7 @@ class Server:
 
     def __init__(self) -> None:
         self.password = ""
+        self.refusal = ""
         self.requests = 0
         self.members = MEMBERS
         self.findings = []
@@ -30,6 +31,8 @@ class Server:
                 html = document("node")
                 if self.path == "/":
                     self.respond(200, html, "text/html; charset=utf-8", security_headers(html))
+                elif server.refusal:
+                    self.respond(401, json.dumps({"error": server.refusal}), headers={"Raftkv-Authentication": "off"})
                 elif server.password and self.headers["Authorization"] != "a token":
                     self.respond(401, "{}")
                 elif self.path == "/doctor.json":
@@ -101,6 +104,25 @@ def test_user_logs_in_at_the_second_attempt(server, new_page):
 
 
 @slow_test
+def test_refusal_while_authentication_is_off_is_shown_instead_of_the_form(server, new_page):
+    page = new_page()
+    page.expected_error = "status of 40"
+    page.open(server.address)
+    page.wait_for("raft.cluster.time > 0")
+    server.refusal = "a client needs a certificate"
+    text = page.wait_for("document.getElementById('login').textContent")
+    assert text == "This node refuses to show the cluster: a client needs a certificate."
+    server.password = "secret"
+    server.refusal = ""
+    page.wait_for("document.activeElement.name === 'name'")
+    server.refusal = "not in a trusted network"
+    page.wait_for("!document.querySelector('form') && document.body.innerText.includes('trusted network')")
+    server.password = server.refusal = ""
+    page.wait_for("document.querySelector('.node.leader').checkVisibility()")
+    assert page.run("document.getElementById('login').textContent") == ""
+
+
+@slow_test
 def test_member_without_its_data_is_shown_with_its_progress(server, new_page):
     server.findings = [{"level": "warning", "name": "wiped", "problem": "no data", "mend": "", "members": [1]}]
     page = new_page()
@@ -168,7 +190,7 @@ def test_page_says_that_its_server_is_lost_and_names_the_other_members(server, n
     page.wait_for("raft.cluster.time > 0")
     page.expected_error = "ERR_"
     server.stop()
-    page.wait_for("document.getElementById('notice').textContent.includes('does not respond')")
+    page.wait_for("document.getElementById('notice').textContent.includes('(the connection has failed)')")
     links = page.run("[...document.querySelectorAll('#notice a')].map((link) => link.href)")
     assert links == [f"http://127.0.0.1:{50050 + n}/" for n in (1, 2, 3)]
 

@@ -49,7 +49,7 @@ def test_login_without_a_leader_says_so_and_what_to_do(three, new_page):
     wait_until(lambda: not node.status().leader_id, "the node knows that it has no leader")
     log_in(page, "ann", "secret")
     assert "no leader" in page.wait_for(ALERT, seconds=4)
-    assert "raftkv doctor" in page.run(ALERT)
+    assert "raftkv doctor --user NAME" in page.run(ALERT)
     three.restore()
     page.press("Enter")
     wait_for_text(page, "#user", "ann")
@@ -74,6 +74,25 @@ def test_refused_login_is_explained_in_plain_words(page, root, name, reason):
     root.users.add("job", no_password=True)
     log_in(page, name, "wrong")
     assert page.wait_for(ALERT) == reason
+
+
+@slow_test
+def test_empty_form_does_not_keep_the_previous_error(page):
+    log_in(page, "ann", "wrong")
+    page.wait_for(ALERT)
+    page.run("document.querySelector('#login form').reset()")
+    page.press("Enter")
+    assert page.run(ALERT) == ""
+
+
+@slow_test
+@pytest.mark.parametrize("key", ["hist", "app/name"])
+def test_key_in_the_address_does_not_hide_the_keys_of_a_user_who_may_not_read_it(page, key):
+    page.run(f"location.hash = 'key={key}'")
+    log_in(page, "bob", "secret")
+    wait_for_text(page, ".value", "bob may not read this key")
+    wait_for_rows(page, ["other"])
+    assert page.run("document.querySelector('.keys input').value") == ""
 
 
 @slow_test

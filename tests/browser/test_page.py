@@ -8,6 +8,7 @@ import pytest
 from raftkv.server.web.document import document
 from raftkv.server.web.moment import EVENT_KINDS
 from tests.browser.conftest import accept
+from tests.harness.browser.controls import click
 from tests.harness.browser.moments import event, log, member, moment, traffic
 from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import ROOT
@@ -184,6 +185,24 @@ def test_earlier_entries_end_at_the_snapshot_and_the_button_keeps_the_focus(show
     assert page.run("document.querySelector('#logs .scale').textContent") == "index 1,000 to 1,011 of 1,020"
     assert page.run("document.querySelectorAll('.strip .in-snapshot').length") == 3
     assert page.run("[document.activeElement.textContent, document.activeElement.ariaDisabled]") == ["Earlier", "true"]
+
+
+def test_logs_follow_a_growing_log_again_after_one_click(show):
+    def grow_to(last):
+        accept(page, moment(last, three(log=log(last, [(7, 1)]))))
+        return page.run("document.querySelector('#logs .scale').textContent")
+
+    page = show(moment(1, three(log=log(100, [(7, 1)]))), width=1600)
+    click(page, "Earlier", "#logs button")
+    assert grow_to(500) == "index 77 to 88 of 500"
+    click(page, "Latest", "#logs button")
+    assert grow_to(900) == "index 889 to 900"
+
+
+def test_entry_that_binds_the_votes_is_described_by_its_purpose(show):
+    page = show(moment(1, three(), [event(1, "configuration", 1, index=4, bound=[1, 2, 3])]))
+    text = page.run("document.querySelector('#events .what').textContent")
+    assert text == "Node 1 appends an entry that lets the cluster detect a lost disk at nodes 1, 2, 3"
 
 
 def test_configuration_of_a_node_that_names_no_change_is_described(show):

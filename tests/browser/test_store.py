@@ -4,10 +4,14 @@ import json
 import os
 import socket
 import threading
+import time
 from itertools import batched
 
 import pytest
 
+from raftkv.common.protocol.lock_keys import SCHEDULE_RECORD
+from raftkv.common.protocol.schedule_records import EVERY, ScheduleRecord
+from raftkv.server.services.observation.schedules import OVERDUE_S
 from raftkv.testing import RaftCluster
 from raftkv.wire.etcd import rpc_pb2 as etcd
 from tests.browser.test_page import AXE
@@ -143,6 +147,17 @@ def test_page_names_its_node(cluster, client, new_page):
     page = open_page(new_page, cluster.nodes[1])
     assert page.run("[document.title, document.querySelector('.name').textContent]") == ["raftkv node 2"] * 2
     wait_for_text(page, ".node:has(.here) .number", "2")
+
+
+@slow_test
+def test_reload_lists_all_keys_and_opens_the_folders_of_the_selected_one(visit, client):
+    for key in ("app/db/host", "app/name", "team/x", "zoo"):
+        client.set(key, "1")
+    page = visit()
+    page.run("history.replaceState(null, '', '#key=app/db/host')")
+    page.call("Page.reload")
+    wait_for_rows(page, ["app/ 2", "db/ 1", "host", "name", "team/ 1", "zoo"])
+    wait_for_text(page, ".tree [aria-current=true]", "host")
 
 
 @slow_test
@@ -578,8 +593,10 @@ def test_data_are_marked_as_old_while_the_node_is_paused_and_follow_after_it(clu
         click(page, "Locks")
         wait_for_text(page, ".locks", "first")
         node.pause()
-        wait_for_text(page, "#notice", "does not respond")
         page.wait_for("document.querySelector('#store > .heading').innerText.includes('as of')", seconds=5)
+        assert page.run("document.getElementById('notice').textContent") == ""  # that takes five seconds
+        wait_for_text(page, "#notice", "does not respond")
+        assert "(the request has timed out)" in page.run("document.getElementById('notice').textContent")
         node.resume()
     with client.lock("second", ttl=600):
         page.wait_for("document.querySelector('.locks').innerText.includes('second')", seconds=10)
@@ -650,12 +667,51 @@ def test_schedule_has_a_rounded_interval_a_marked_cut_and_labels_on_a_telephone(
     click(page, "Schedules")
     wait_for_text(page, ".schedules", "ValueError")
     cells = "[...document.querySelectorAll('.schedules td')]"
-    when, _, last_run, _ = page.run(f"{cells}.map((cell) => cell.textContent)")
-    assert when == "every 0.3 s"
-    assert last_run.endswith("éé…")
+    assert page.run(f"{cells}[0].textContent") == "every 0.3 s"
+    assert page.run("document.querySelector('.schedules .exception').textContent").endswith("éé…")
     page.emulate(width=360, still=True)
     labels = page.run(f"{cells}.map((cell) => getComputedStyle(cell, '::before').content)")
     assert labels == ['"When"', '"Process"', '"Last run"', '"Next run"']
+
+
+@slow_test
+def test_long_exception_takes_a_few_lines_until_it_is_opened(visit, client):
+    def record_failure(name, message):
+        stop = threading.Event()
+
+        def fail():
+            stop.set()
+            raise ValueError(message)
+
+        client.every(name, 600, fail, stop=stop)
+
+    record_failure("long", "no mailbox " * 130)
+    record_failure("short", "gone")
+    page = visit()
+    click(page, "Schedules")
+    wait_for_text(page, ".schedules", "ValueError: gone")
+    exception = "document.querySelector('.schedules .exception')"
+    buttons = "[...document.querySelectorAll('.schedules td button')].filter((each) => each.checkVisibility())"
+    assert 0 < page.run(f"{exception}.clientHeight") < 80
+    assert page.run(f"{buttons}.length") == 1
+    click(page, "Show all")
+    assert page.run(f"{exception}.clientHeight") == page.run(f"{exception}.scrollHeight") > 80
+    click(page, "Show less")
+    assert page.run(f"{exception}.clientHeight") < 80
+
+
+@slow_test
+def test_schedule_whose_process_has_died_is_overdue_when_the_command_says_so(visit, client):
+    now = time.time()
+    for name, late in (b"late", 1), (b"overdue", OVERDUE_S + 1):
+        record = ScheduleRecord(EVERY, interval=5, process="gone", lease=1, next_due=now - late)
+        client.set(name + SCHEDULE_RECORD, record.encode())
+    page = visit()
+    click(page, "Schedules")
+    wait_for_text(page, ".schedules", "Failed, lost or overdue: 1 schedule.")
+    cells = "[...document.querySelectorAll('.schedules [data-label=\"Next run\"]')]"
+    assert page.run(f"{cells}.map((cell) => cell.textContent.split(' ')[0])") == ["due", "overdue"]
+    assert [schedule.state for schedule in client.schedules()] == ["waiting", "overdue"]
 
 
 def focus(page, text, selector="#store button"):

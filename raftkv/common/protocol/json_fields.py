@@ -6,6 +6,8 @@ from typing import Final
 
 MALFORMED: Final = (ValueError, TypeError, LookupError, AttributeError, RecursionError, struct.error)
 """What a decoder raises if its input has another shape than it expects."""
+MAX_EXCEPTION_MESSAGE_BYTES: Final = 1000
+"""How much of an exception's message the records of failed jobs and of schedules keep."""
 _MAX_CHARACTER_BYTES: Final = 4
 
 

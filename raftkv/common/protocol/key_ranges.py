@@ -6,6 +6,8 @@ from typing import Final
 LARGE_DELETION: Final = 100
 """Nodes and clients log a warning for a deletion of at least this many keys."""
 _SHOWN_BYTES: Final = 80
+_ENDING_BYTES: Final = 24
+_CONTINUATION_BYTES: Final = bytes(range(0x80, 0xC0))
 
 
 def prefix_range(prefix: bytes) -> tuple[bytes, bytes]:
@@ -31,13 +33,20 @@ def describe_keys(key: bytes, end: bytes) -> str:
     return f"all keys from {quoted(key)} up to {quoted(end)}"
 
 
-def quoted(name: bytes) -> str:
+def quoted(name: bytes, max_bytes: int = _SHOWN_BYTES) -> str:
     """Quote a key or a name for an error. Clients search errors for phrases, and split them at "; ". So spaces are
     escaped too: no key can pass for a part of the message."""
-    is_cut = len(name) > _SHOWN_BYTES
+    is_cut = len(name) > max_bytes
     try:
         # Unless its input is final, the decoder leaves out a character that the cut has split.
-        text = repr(getincrementaldecoder("utf-8")().decode(name[:_SHOWN_BYTES], final=not is_cut))
+        text = repr(getincrementaldecoder("utf-8")().decode(name[:max_bytes], final=not is_cut))
     except UnicodeDecodeError:
-        text = repr(name[:_SHOWN_BYTES])[1:]
+        text = repr(name[:max_bytes])[1:]
     return text.replace(" ", "\\x20") + ("..." if is_cut else "")
+
+
+def quoted_with_ending(name: bytes) -> str:
+    """Quote a name like `quoted`, but leave out the middle of a long one. Names often differ only at their end."""
+    if len(name) <= _SHOWN_BYTES + _ENDING_BYTES:
+        return quoted(name, len(name))
+    return quoted(name) + quoted(name[-_ENDING_BYTES:].lstrip(_CONTINUATION_BYTES))

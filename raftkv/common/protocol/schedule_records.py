@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
-from raftkv.common.protocol.json_fields import MALFORMED, bounded, number, text
+from raftkv.common.protocol.json_fields import MALFORMED, MAX_EXCEPTION_MESSAGE_BYTES, bounded, number, text
 from raftkv.common.protocol.lock_keys import SCHEDULE_MARK, SCHEDULE_START
 
 PROGRESS: Final = SCHEDULE_START[1:]
@@ -27,7 +27,6 @@ HOLD_BACK_S: Final = 5
 _LONG_RUN_S: Final = 20 * 60
 _LONG_RUN_FACTOR: Final = 3
 MAX_NAME_BYTES: Final = 200
-MAX_MESSAGE_BYTES: Final = 1000
 _PADDED_BYTES: Final = 640
 """A shorter record is padded with spaces. A full store refuses only writes that grow, so it then still accepts the
 outcome of a run whose beginning is recorded."""
@@ -168,7 +167,7 @@ def _decode_run(fields: dict[str, Any]) -> Run:
         process=_name(fields["process"]),
         duration=_seconds(fields["duration"]),
         exception=_name(fields["exception"]),
-        message=bounded(text(fields["message"]), MAX_MESSAGE_BYTES),
+        message=bounded(text(fields["message"]), MAX_EXCEPTION_MESSAGE_BYTES),
         task=_name(fields["task"]),
     )
 

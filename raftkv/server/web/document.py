@@ -13,7 +13,7 @@ from html import escape
 from importlib import resources
 from typing import Any, Final, Literal
 
-from raftkv.server.web.moment import EVENT_KINDS
+from raftkv.server.web.moment import CONFIGURATION_CHANGES, EVENT_KINDS
 from raftkv.server.web.paper import explanations
 
 type Kind = Literal["node", "playground", "recording"]
@@ -75,7 +75,13 @@ def document(
     names = (*STYLES, *SCRIPTS, *(_FURTHER[kind] if recording or kind != "recording" else ()))
     all_styles = [*((assets / name).read_text("utf-8") for name in names if name.endswith(".css")), *styles]
     all_scripts = [*((assets / name).read_text("utf-8") for name in names if name.endswith(".js")), *scripts]
-    values = {"recording": recording, "data": data or {}, "kinds": EVENT_KINDS, "explanations": explanations()}
+    values = {
+        "recording": recording,
+        "data": data or {},
+        "kinds": EVENT_KINDS,
+        "changes": CONFIGURATION_CHANGES,
+        "explanations": explanations(),
+    }
     places = {
         "kind": kind,
         "title": escape(title or _TITLES[kind]),

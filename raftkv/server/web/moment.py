@@ -42,6 +42,19 @@ EVENT_KINDS: Final = {
 """The kinds of events, and what the member does. For each, raftkv/server/web/paper.py names the rules of the Raft paper
 that apply."""
 
+CONFIGURATION_CHANGES: Final = {
+    "members": "says that the cluster consists of `members`",
+    "added": "adds `members` as a learner",
+    "promoted": "promotes `members` to a voter",
+    "removed": "removes `members`",
+    "suspended": "suspends the vote of `members`",
+    "restored": "restores the vote of `members`",
+    "bound": "lets the cluster detect a lost disk at `members`",
+    "moved": "changes the address of `members`",
+}
+"""The details of the event "configuration" (`differences` in raftkv/core/raft/configuration.py), and what the entry
+does."""
+
 ATTENTION_S: Final = 5.0
 """How long a cluster is still observed after the last request for a `Moment`. Observation costs nothing after this
 time."""

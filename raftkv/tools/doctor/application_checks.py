@@ -7,7 +7,7 @@ from typing import Final
 from raftkv.client.errors import Error
 from raftkv.common.protocol.celery_jobs import is_control_queue
 from raftkv.common.protocol.client_identity import show_process
-from raftkv.common.protocol.key_ranges import quoted
+from raftkv.common.protocol.key_ranges import quoted_with_ending
 from raftkv.common.protocol.lock_keys import name_of
 from raftkv.common.protocol.schedule_records import is_too_long
 from raftkv.tools.doctor.applications import longest_locks, read_queues, show_age, show_hold
@@ -48,7 +48,7 @@ def _without_worker(queues: _Queues) -> Iterator[Finding]:
         if queue.waiting and queue.health.unserved_ms >= _LONG_MS:
             yield Finding.of(
                 "no_worker",
-                f"no worker has taken a job of the queue {quoted(queue.name)} for "
+                f"no worker has taken a job of the queue {quoted_with_ending(queue.name)} for "
                 f"{show_age(queue.health.unserved_ms / 1000)}, with {queue.waiting} waiting",
                 "Start a worker for this queue, or correct the queue's name in the program that enqueues the jobs.",
             )
@@ -59,8 +59,8 @@ def _expired(queues: _Queues) -> Iterator[Finding]:
         if queue.health.expired:
             yield Finding.of(
                 "jobs_expired",
-                f"{queue.health.expired} of the jobs in the queue {quoted(queue.name)} expired before a worker took "
-                "them",
+                f"{queue.health.expired} of the jobs in the queue {quoted_with_ending(queue.name)} expired before a "
+                "worker took them",
                 "Start more workers for this queue, or give its jobs a longer expiry time.",
             )
 
@@ -76,7 +76,7 @@ def _returning(view: ExaminedCluster, queues: _Queues) -> Iterator[Finding]:
             yield Finding.of(
                 "job_returns",
                 f"{_name_job(health.most_attempted, health.most_attempted_task)} keeps returning to the queue "
-                f"{quoted(queue.name)}, and has had {health.most_attempts} attempts{worker}",
+                f"{quoted_with_ending(queue.name)}, and has had {health.most_attempts} attempts{worker}",
                 with_command(advice, view.client, "cancel --force", queue.name, health.most_attempted),
             )
 
@@ -86,14 +86,15 @@ def _failed(view: ExaminedCluster, queues: _Queues) -> Iterator[Finding]:
     for queue in sorted(queues, key=lambda each: -each.failed):
         if queue.failed:
             jobs = "job" if queue.failed == 1 else "jobs"
-            problem = f"the queue {quoted(queue.name)} has {queue.failed} failed {jobs}"
+            problem = f"the queue {quoted_with_ending(queue.name)} has {queue.failed} failed {jobs}"
             yield Finding.of("jobs_failed", problem, with_command(advice, view.client, "failed", queue.name))
 
 
 def _held_jobs(view: ExaminedCluster, queues: _Queues) -> Iterator[Finding]:
     holds = [(hold, queue) for queue in queues for hold in queue.health.holds if hold.held_ms >= _LONG_MS]
     for rank, (hold, queue) in enumerate(sorted(holds, key=lambda each: -each[0].held_ms)):
-        problem = f"{_name_job(hold.name, hold.task)} of the queue {quoted(queue.name)} {_held(hold, queue.waiting)}"
+        job = _name_job(hold.name, hold.task)
+        problem = f"{job} of the queue {quoted_with_ending(queue.name)} {_held(hold, queue.waiting)}"
         if hold.state == wire.HoldReport.PREFETCHED:
             problem += "; it is only prefetched, and the worker has started no task in that time"
         if rank < MAX_SHOWN and queue.running > 1:  # listing all holds of all queues would burden the leader
@@ -137,12 +138,14 @@ def _held_locks(view: ExaminedCluster, holds: Sequence[wire.Hold]) -> Iterator[F
     for hold in sorted(filter(_is_long, holds), key=lambda each: not (each.waiting or _is_run(each))):
         name = name_of(hold.name)
         if _is_run(hold):
-            problem = f"a run of the schedule {quoted(name)} has not ended: its lock {_held(hold, hold.waiting)}"
+            problem = (
+                f"a run of the schedule {quoted_with_ending(name)} has not ended: its lock {_held(hold, hold.waiting)}"
+            )
             if hold.success_ms:
                 problem += f"; the last successful run took {show_age(hold.success_ms / 1000)}"
             advice = f"{_IF_HUNG}: another process then starts the next run when it is due."
         else:
-            problem = f"the lock {quoted(name)} {_held(hold, hold.waiting)}"
+            problem = f"the lock {quoted_with_ending(name)} {_held(hold, hold.waiting)}"
             advice = f"{_IF_HUNG}: that frees the lock."
         advice = _with_release(view, hold, advice, _IF_UNREACHABLE, name)
         yield Finding.of("long_hold", problem, advice, level=WARNING if hold.success_ms else NOTICE)
@@ -162,7 +165,8 @@ def _with_release(view: ExaminedCluster, hold: wire.Hold, advice: str, purpose: 
 
 
 def _name_job(id: bytes, task: wire.CeleryTask) -> str:
-    return f"the task {task.name}[{task.id}] in the job {quoted(id)}" if task.name else f"the job {quoted(id)}"
+    job = f"the job {quoted_with_ending(id)}"
+    return f"the task {task.name}[{task.id}] in {job}" if task.name else job
 
 
 def _held(hold: wire.Hold, waiting: int) -> str:

@@ -10,10 +10,10 @@ from typing import Final
 from raftkv.client.coordination.schedules.schedule_status import ScheduleRun, ScheduleStatus
 from raftkv.client.errors import Error
 from raftkv.common.protocol.client_identity import as_text
-from raftkv.common.protocol.json_fields import mark_cut
-from raftkv.common.protocol.key_ranges import quoted
+from raftkv.common.protocol.json_fields import MAX_EXCEPTION_MESSAGE_BYTES, mark_cut
+from raftkv.common.protocol.key_ranges import quoted_with_ending
 from raftkv.common.protocol.lock_keys import SCHEDULE_RECORD
-from raftkv.common.protocol.schedule_records import FAILED, LOST, MAX_MESSAGE_BYTES, MISSED, OVERDUE
+from raftkv.common.protocol.schedule_records import FAILED, LOST, MISSED, OVERDUE
 from raftkv.tools.doctor.remedies import with_command
 from raftkv.tools.doctor.report import Finding, first_few
 from raftkv.tools.doctor.view import ExaminedCluster
@@ -44,7 +44,7 @@ def show_run(run: ScheduleRun) -> str:
         text = f"sent {run.task} {place}" if run.outcome != FAILED else f"failed to send {run.task} {place}"
     else:
         text = f"began {place}, and {run.outcome} after {run.duration or 0:.1f} s"
-    return ": ".join(filter(None, (text, run.exception, mark_cut(run.message, MAX_MESSAGE_BYTES))))
+    return ": ".join(filter(None, (text, run.exception, mark_cut(run.message, MAX_EXCEPTION_MESSAGE_BYTES))))
 
 
 def _failed(view: ExaminedCluster, schedules: Sequence[ScheduleStatus]) -> Iterator[Finding]:
@@ -60,15 +60,16 @@ def _failed(view: ExaminedCluster, schedules: Sequence[ScheduleStatus]) -> Itera
         advice = f"{cause} This notice ends when a run succeeds."
         if schedule.process is None:
             advice = _with_forgetting(view, f"{advice} No process runs the schedule now.", schedule)
-        outcome = as_text(show_run(run).encode(), 2 * MAX_MESSAGE_BYTES)
-        yield Finding.of("schedule_failed", f"the last run of the schedule {quoted(schedule.name)} {outcome}", advice)
+        outcome = as_text(show_run(run).encode(), 2 * MAX_EXCEPTION_MESSAGE_BYTES)
+        problem = f"the last run of the schedule {quoted_with_ending(schedule.name)} {outcome}"
+        yield Finding.of("schedule_failed", problem, advice)
 
 
 def _overdue(view: ExaminedCluster, schedules: Sequence[ScheduleStatus]) -> Iterator[Finding]:
     for schedule in schedules:
         if schedule.state != OVERDUE or schedule.next_due is None:
             continue
-        problem = f"the schedule {quoted(schedule.name)} is overdue since {show_time(schedule.next_due)}"
+        problem = f"the schedule {quoted_with_ending(schedule.name)} is overdue since {show_time(schedule.next_due)}"
         process = schedule.process or "an unknown process"
         if schedule.process is None:
             problem += ", and no process runs it"

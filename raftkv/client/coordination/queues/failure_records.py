@@ -18,7 +18,7 @@ from raftkv.client.errors import Error
 from raftkv.client.keys.transactions import Absent, Delete
 from raftkv.client.store import RemoteStore, this_process
 from raftkv.common.protocol import signatures as ops
-from raftkv.common.protocol.json_fields import bounded
+from raftkv.common.protocol.json_fields import MAX_EXCEPTION_MESSAGE_BYTES, bounded
 from raftkv.common.protocol.key_ranges import prefix_range
 from raftkv.common.protocol.operations import encode_arguments
 from raftkv.common.protocol.queue_keys import FAILED, FAILURE_RECORDS, TakenJob, is_failed_job
@@ -28,7 +28,6 @@ from raftkv.wire.etcd.kv_pb2 import KeyValue
 
 _TTL_S: Final = 30 * 24 * 3600
 _MAX_NAME_BYTES: Final = 200
-MAX_MESSAGE_BYTES: Final = 1000
 _SUFFIXES: Final = re.compile(rb"(~[0-9]+)+")
 """What `with_revision` may have added to an id."""
 
@@ -56,7 +55,7 @@ async def write_record(
     """Record the failure of a job that this process has taken at the revision `taken_at`, and has just set aside. A
     str is the reason that `Job.fail` was given."""
     exception, message = (
-        ("", bounded(failure, MAX_MESSAGE_BYTES)) if isinstance(failure, str) else describe_failure(failure)
+        ("", bounded(failure, MAX_EXCEPTION_MESSAGE_BYTES)) if isinstance(failure, str) else describe_failure(failure)
     )
     fields = {
         "time": time.time(),
@@ -104,7 +103,7 @@ def decode_record(value: bytes | None, create_revision: int) -> JobFailure | Non
                 process=bounded(str(fields["process"]), _MAX_NAME_BYTES),
                 attempts=int(fields["attempts"]),
                 exception=bounded(str(fields["exception"]), _MAX_NAME_BYTES),
-                message=bounded(str(fields["message"]), MAX_MESSAGE_BYTES),
+                message=bounded(str(fields["message"]), MAX_EXCEPTION_MESSAGE_BYTES),
             )
     return None
 
@@ -124,7 +123,7 @@ def describe_failure(failure: BaseException | None) -> tuple[str, str]:
     """Return the beginnings of an exception's type and of its message, as records keep them."""
     if failure is None:
         return "", ""
-    return bounded(_name_of(type(failure)), _MAX_NAME_BYTES), bounded(_message_of(failure), MAX_MESSAGE_BYTES)
+    return bounded(_name_of(type(failure)), _MAX_NAME_BYTES), bounded(_message_of(failure), MAX_EXCEPTION_MESSAGE_BYTES)
 
 
 def _name_of(kind: type[BaseException]) -> str:

@@ -18,13 +18,13 @@ from functools import cache, partial
 from typing import Any, Final
 from urllib.parse import parse_qs
 
-from raftkv.common.protocol.json_fields import mark_cut
+from raftkv.common.protocol.json_fields import MAX_EXCEPTION_MESSAGE_BYTES, mark_cut
 from raftkv.common.protocol.member_call import Done
-from raftkv.common.protocol.schedule_records import MAX_MESSAGE_BYTES, Run
+from raftkv.common.protocol.schedule_records import Run
 from raftkv.common.rpc import StatusCode
 from raftkv.common.rpc.errors import RpcError
 from raftkv.core.state.pauses import join_slowly
-from raftkv.server.api.http.session import HttpCaller, HttpRequest, Response
+from raftkv.server.api.http.session import Headers, HttpCaller, HttpRequest, Response
 from raftkv.server.services.auth.callers import Caller
 from raftkv.server.services.member_calls import call_member
 from raftkv.server.services.observation.holders import LockClients
@@ -85,7 +85,8 @@ class Observation:
         try:
             return self._callers.identify(HttpCaller(request))
         except RpcError as denied:
-            response.respond(401, json.dumps({"error": denied.details}).encode(), headers=_NOT_KEPT)
+            headers = _with_authentication(is_enabled=self._callers.state.auth.enabled)
+            response.respond(401, json.dumps({"error": denied.details}).encode(), headers=headers)
             return None
 
     def _show_findings(self, request: HttpRequest, response: Response) -> None:
@@ -100,8 +101,7 @@ class Observation:
     def _show_moment(self, request: HttpRequest, response: Response) -> None:
         if (caller := self._admit(request, response)) is None:
             return
-        # Without authentication a token is ignored, so only this header tells a page that its login is over.
-        headers = (*_NOT_KEPT, ("Raftkv-Authentication", "off" if caller.is_unchecked else "on"))
+        headers = _with_authentication(is_enabled=not caller.is_unchecked)
         try:
             asked = parse_query(request.query)
         except ValueError:
@@ -164,6 +164,12 @@ class Observation:
         return call_member(self._host, address, "Status", request, done).cancel
 
 
+def _with_authentication(*, is_enabled: bool) -> Headers:
+    """Return headers that tell a page whether authentication is on. While it is off, a token is ignored, and a login
+    does not help against a refusal."""
+    return (*_NOT_KEPT, ("Raftkv-Authentication", "on" if is_enabled else "off"))
+
+
 def _as_json(value: object) -> bytes:
     return json.dumps(value, separators=(",", ":")).encode()
 
@@ -203,7 +209,7 @@ def _encode_lock(lock: LockClients) -> bytes:
 def _describe_schedule(schedule: wire.Schedule) -> dict[str, Any]:
     plain = "kind", "expression", "timezone", "interval", "state", "running_since", "next_due"
     run = {field: getattr(schedule.last_run, field) for field in Run._fields}
-    run["message"] = mark_cut(run["message"], MAX_MESSAGE_BYTES)
+    run["message"] = mark_cut(run["message"], MAX_EXCEPTION_MESSAGE_BYTES)
     return {
         "name": b64encode(schedule.name).decode(),
         **{field: getattr(schedule, field) for field in plain},

@@ -59,7 +59,7 @@
       if (!response.ok) throw new Error(`status ${response.status}`);
       draw(await response.json());
     } catch (error) {
-      draw({ summary: `has no response (${error.message})` });
+      draw({ summary: `has no response (${raft.reasonOf(error)})` });
     }
     [isAsking, askedAt] = [false, performance.now()];
   };

@@ -87,7 +87,8 @@
       [this.back.disabled, this.forth.disabled] = [this.starts.length === 1, this.next === null];
       this.pager.hidden = this.back.disabled && this.forth.disabled;
       setText(this.page, `page ${this.starts.length}`);
-      if (isFirst && found.length === 1 && found[0].count) this.toggle(rows.get(found[0].path));
+      const opened = found.length === 1 ? found[0] : found.find(({ path, count }) => count && store.value.key()?.startsWith(path));
+      if (isFirst && opened?.count && rows.has(opened.path)) this.toggle(rows.get(opened.path));
       drawSelection();
     }
 
@@ -145,19 +146,18 @@
     () => followUrl(),
   );
 
-  /** Selects the key that the URL names, or none, and lists the keys beside it. */
-  const followUrl = () => {
-    const key = keyInUrl();
-    search.value = key ? store.nameOf(key.slice(0, key.lastIndexOf("/") + 1) || key) : "";
+  /** Selects the key that the URL names, or none, and lists the keys with this prefix. The key's folders open. */
+  const followUrl = (prefix = "") => {
+    search.value = store.nameOf(prefix);
     begin();
-    store.value.select(key);
+    store.value.select(keyInUrl());
   };
   addEventListener("hashchange", () => (followUrl(), show()));
 
-  /** Goes to a key from another panel. */
+  /** Goes to a key from another panel, and lists the keys beside it. */
   store.showKey = (key) => {
     selectKey(key);
-    followUrl();
+    followUrl(key.slice(0, key.lastIndexOf("/") + 1) || key);
     show();
     search.focus();
   };

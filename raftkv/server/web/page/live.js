@@ -3,7 +3,7 @@
 (() => {
   const { element, cluster, login } = raft;
   const INTERVAL_MS = 250;
-  const LOGIN_INTERVAL_MS = 2000; // while the form is shown, since authentication may be switched off
+  const LOGIN_INTERVAL_MS = 2000; // while the node refuses the page, since authentication may be switched on or off
   const TIMEOUT_MS = 5000;
   const NOTHING = { run: "", time: 0, event: 0 };
   const notice = document.getElementById("notice");
@@ -28,11 +28,14 @@
     });
     const isRefused = response.status === 401 || response.status === 403;
     if (!response.ok && !isRefused) throw new Error(`status ${response.status}`);
+    const hasUsers = response.headers.get("Raftkv-Authentication") !== "off";
     const moment = isRefused ? null : await response.json();
+    const { error = `status ${response.status}` } = isRefused ? await response.json().catch(() => ({})) : {};
     if (reader() !== asker || document.hidden) return; // the user has logged in or out, or left meanwhile
     notice.replaceChildren();
-    if (isRefused) return login.hasForm() || login.showForm(reasonForLogin());
-    if (login.hasForm() || (raft.user && response.headers.get("Raftkv-Authentication") === "off")) login.enter();
+    if (response.status === 401 && hasUsers) return login.hasForm() || login.showForm(reasonForLogin());
+    if (isRefused) return login.showRefusal(error);
+    if (login.hidesCluster() || (raft.user && !hasUsers)) login.enter();
     const event = moment.events.at(-1)?.number ?? (moment.run === last.run ? last.event : 0);
     last = { run: moment.run, time: moment.time, event };
     raft.receive(moment);
@@ -46,17 +49,17 @@
     try {
       await ask();
     } catch (error) {
-      if (!login.hasForm()) raft.lose();
+      if (!login.hidesCluster()) raft.lose();
       showLoss(error);
     }
     isAsking = false;
-    timer = setTimeout(run, Math.max(0, (login.hasForm() ? LOGIN_INTERVAL_MS : INTERVAL_MS) - (performance.now() - started)));
+    timer = setTimeout(run, Math.max(0, (login.hidesCluster() ? LOGIN_INTERVAL_MS : INTERVAL_MS) - (performance.now() - started)));
   };
 
   /** The page may only ask the server that sent it, but the reader can go to another member's page. */
   const showLoss = (error) => {
     // Only the reason changes, so that a link keeps its focus. A node that shuts down first responds with a status.
-    if (reason.textContent !== error.message) reason.textContent = error.message;
+    raft.setText(reason, raft.reasonOf(error));
     if (notice.firstChild) return;
     const others = [...cluster.members.values()].filter((member) => member.address !== location.host);
     const links = others.map((member, n) => [n ? ", " : " ", element("a", { href: `${location.protocol}//${member.address}/` }, `node ${member.id}`)]);

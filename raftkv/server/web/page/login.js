@@ -5,7 +5,7 @@
   const TIMEOUT_MS = 30_000;
   const NO_LEADER =
     "this node has no leader, and a login needs one. Start the members that are down, and try again. " +
-    "The command “raftkv doctor” names them, also without a leader";
+    "The command “raftkv doctor --user NAME” names them, also without a leader";
   /** A part of a node's error, and what it means for the reader. */
   const REFUSALS = [
     ["invalid user ID or password", "the name or the password is wrong"],
@@ -19,6 +19,8 @@
   const headline = document.getElementById("headline");
   headline.tabIndex = -1;
 
+  const withoutPrefix = (error) => error.replace(/^(etcdserver|auth): /, "");
+
   const requestToken = async (name, password) => {
     const response = await raft.fetch("v3/auth/authenticate", {
       method: "POST",
@@ -29,7 +31,7 @@
     if (response.status === 404) throw new Error("the page needs the setting JSON_GATEWAY, which is off at this node");
     const { token, error, message = error ?? `status ${response.status}` } = await response.json().catch(() => ({}));
     if (token) return token;
-    throw new Error(REFUSALS.find(([part]) => message.includes(part))?.[1] ?? message.replace(/^(etcdserver|auth): /, ""));
+    throw new Error(REFUSALS.find(([part]) => message.includes(part))?.[1] ?? withoutPrefix(message));
   };
 
   const field = (name, text, type, autocomplete) => element("label", {}, text, element("input", { name, type, autocomplete, required: true }));
@@ -60,6 +62,7 @@
       element("button", { type: "submit" }, "Log in"),
       element("div", {}, progress, refusal),
     );
+    form.addEventListener("invalid", () => setText(refusal, ""), { capture: true }); // the browser names the empty field
     return form;
   };
 
@@ -68,12 +71,22 @@
     showForm();
   };
 
-  const showForm = (reason = "") => {
+  const hideCluster = (substitute) => {
     raft.logOut();
     user.replaceChildren();
     main.hidden = true;
-    place.replaceChildren(makeForm(reason));
+    place.replaceChildren(substitute);
+  };
+
+  const showForm = (reason = "") => {
+    hideCluster(makeForm(reason));
     place.querySelector("input").focus();
+  };
+
+  /** Shows an error of the node against which a login does not help, such as an untrusted network. */
+  const showRefusal = (error) => {
+    const text = `This node refuses to show the cluster: ${withoutPrefix(error)}.`;
+    if (place.textContent !== text) hideCluster(element("p", { role: "alert" }, text));
   };
 
   /** Shows the cluster to a user, or without a name to a reader who needs no login. */
@@ -87,5 +100,5 @@
     raft.askNow();
   };
 
-  raft.login = { showForm, enter, hasForm: () => place.hasChildNodes() };
+  raft.login = { showForm, showRefusal, enter, hasForm: () => place.querySelector("form") !== null, hidesCluster: () => main.hidden };
 })();

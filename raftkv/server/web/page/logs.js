@@ -19,7 +19,8 @@
   const scale = element("span", { class: "scale" });
   const earlier = element("button", { type: "button", class: "plain", "aria-label": "Earlier entries", onclick: () => turn(-1) }, "Earlier");
   const later = element("button", { type: "button", class: "plain", "aria-label": "Later entries", onclick: () => turn(1) }, "Later");
-  const pager = element("div", { class: "pager", hidden: true }, earlier, later);
+  const toLatest = element("button", { type: "button", class: "plain", "aria-label": "Latest entries", onclick: () => turn(Infinity) }, "Latest");
+  const pager = element("div", { class: "pager", hidden: true }, earlier, later, toLatest);
   const legend = element("ul", { class: "legend" });
   const columns = ["Node", "Term", "Vote", "Log", "Committed", "Behind"];
   const heads = columns.map((text) => element("th", { role: "columnheader", scope: "col", class: `col-${text.toLowerCase()}` }, text));
@@ -43,10 +44,10 @@
     draw();
   };
 
-  /** Shows the entries before (-1) or after (1) those that are shown. */
-  const turn = (direction) => {
+  /** Moves the shown entries by this many pages. From the last page on, the logs follow the latest entries. */
+  const turn = (pages) => {
     const { from, count, earliest, latest } = drawnRange;
-    const wanted = Math.max(earliest, from + direction * count);
+    const wanted = Math.max(earliest, from + pages * count);
     chosenFrom = wanted < latest ? wanted : Infinity;
     draw();
   };
@@ -178,7 +179,7 @@
     pager.hidden = !hasCells || earliest === latest;
     // A button with the attribute `disabled` would lose the focus.
     earlier.setAttribute("aria-disabled", from === earliest);
-    later.setAttribute("aria-disabled", from === latest);
+    for (const button of [later, toLatest]) button.setAttribute("aria-disabled", from === latest);
   };
 
   const draw = () => {

@@ -3,19 +3,8 @@
 (() => {
   const EVENTS_MAX = 500;
   const SVG = new Set(["svg", "g", "circle", "path", "line", "text", "tspan", "rect", "defs", "marker", "title"]);
-  /** What a configuration's entry does (`differences` in raftkv/core/raft/configuration.py). */
-  const CHANGES = {
-    members: (nodes) => `names ${nodes} as members`,
-    added: (nodes) => `adds ${nodes} as a learner`,
-    promoted: (nodes) => `promotes ${nodes} to a voter`,
-    removed: (nodes) => `removes ${nodes}`,
-    suspended: (nodes) => `suspends the vote of ${nodes}`,
-    restored: (nodes) => `restores the vote of ${nodes}`,
-    bound: (nodes) => `records the disk of ${nodes}`,
-    moved: (nodes) => `changes the address of ${nodes}`,
-  };
 
-  const { recording, data, kinds, explanations } = JSON.parse(document.getElementById("data").textContent);
+  const { recording, data, kinds, changes, explanations } = JSON.parse(document.getElementById("data").textContent);
   const listeners = { received: [], moment: [], event: [], select: [], reset: [], logout: [], findings: [], lost: [] };
   const cluster = { run: "", time: 0, members: new Map(), events: [], traffic: [] };
   let accepted = 0; // when the latest moment came, on the browser's clock
@@ -134,8 +123,13 @@
       const headers = new Headers(options.headers);
       headers.set("Raftkv-Page", "1"); // a certificate does not log a page in, so the user has to see the form
       if (token) headers.set("Authorization", token);
-      return fetch(path, { cache: "no-store", ...options, headers });
+      return fetch(path, { cache: "no-store", ...options, headers }).catch((error) => {
+        throw error instanceof TypeError ? new Error("the connection has failed") : error;
+      });
     },
+
+    /** Why a request has failed. A browser's own text for a timeout is "signal timed out". */
+    reasonOf: (error) => (error.name === "TimeoutError" ? "the request has timed out" : error.message),
 
     /** Later requests of `raft.fetch` carry this token. It lives as long as the page. */
     logIn(user, newToken) {
@@ -167,8 +161,8 @@
     /** What happened, as a sentence without its end: "Node 2 votes for node 3". */
     describe(event) {
       if (event.details.text) return event.details.text;
-      const changes = event.kind === "configuration" ? Object.keys(CHANGES).filter((change) => event.details[change]) : [];
-      const effects = changes.map((change) => CHANGES[change](raft.nameNodes(event.details[change])));
+      const made = event.kind === "configuration" ? Object.keys(changes).filter((change) => event.details[change]) : [];
+      const effects = made.map((change) => changes[change].replace("`members`", raft.nameNodes(event.details[change])));
       if (effects.length) return `Node ${event.member} appends an entry that ${effects.join(" and ")}`;
       const peers = (event.details.peers ?? []).map((id) => `node ${id}`).join(", ");
       const text = (kinds[event.kind] ?? event.kind)

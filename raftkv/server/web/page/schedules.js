@@ -17,7 +17,28 @@
   const lastRunOf = ({ state, last_run: run }) => {
     if (!run) return state === "unknown" ? "unknown" : "none recorded";
     const detail = run.task ? `, ${run.task}` : run.outcome === "lost" ? "" : ` after ${run.duration.toFixed(1)} s`;
-    return [`${run.outcome}${detail}, began ${timeOf(run.began)} on ${run.process}`, run.exception, run.message].filter(Boolean).join(": ");
+    return `${run.outcome}${detail}, began ${timeOf(run.began)} on ${run.process}`;
+  };
+
+  const exceptionOf = ({ last_run: run }) => [run?.exception, run?.message].filter(Boolean).join(": ");
+
+  /** The style shows only a few lines of an exception, until the reader presses the button. */
+  const makeLastRun = () => {
+    const expand = (isExpanded) => {
+      more.setAttribute("aria-expanded", isExpanded);
+      setText(more, isExpanded ? "Show less" : "Show all");
+    };
+    const more = element("button", { type: "button", class: "link", hidden: true, onclick: () => expand(more.ariaExpanded === "false") });
+    expand(false);
+    return [element("span"), element("div", { class: "exception" }), more];
+  };
+
+  const drawLastRun = (cell, schedule) => {
+    const [outcome, exception, more] = cell.children;
+    setText(exception, exceptionOf(schedule));
+    setText(outcome, lastRunOf(schedule) + (exception.textContent ? ": " : ""));
+    cell.classList.toggle("failed", hasFailed(schedule));
+    more.hidden = !exception.textContent || (more.ariaExpanded === "false" && exception.scrollHeight <= exception.clientHeight);
   };
 
   const nextRunOf = ({ state, next_due, running_since }) => {
@@ -27,20 +48,21 @@
   };
 
   const processOf = ({ process }) => (process === null ? "none" : process ? store.nameOf(atob(process)) : "unknown");
-  const textsOf = (schedule) => [whenOf(schedule), processOf(schedule), lastRunOf(schedule), nextRunOf(schedule)];
 
   /** The rows are made only if the names change: a row that is drawn anew loses the selected text. */
   const draw = (schedules) => {
     const shown = store.pageOf(table, schedules);
     const names = shown.map(({ name }) => atob(name));
     const labelOf = store.labelsOf(names);
-    const row = (name) => element("tr", {}, element("th", { scope: "row" }, labelOf(name)), COLUMNS.map((column) => element("td", { "data-label": column })));
+    const cell = (column) => element("td", { "data-label": column }, column === "Last run" && makeLastRun());
+    const row = (name) => element("tr", {}, element("th", { scope: "row" }, labelOf(name)), COLUMNS.map(cell));
     redraw(table.body, names, () => names.map(row));
     shown.forEach((schedule, n) => {
-      const [, ...cells] = table.body.rows[n].cells;
-      textsOf(schedule).forEach((text, column) => setText(cells[column], text));
-      const [, , lastRun, nextRun] = cells;
-      lastRun.classList.toggle("failed", hasFailed(schedule));
+      const [, when, process, lastRun, nextRun] = table.body.rows[n].cells;
+      setText(when, whenOf(schedule));
+      setText(process, processOf(schedule));
+      setText(nextRun, nextRunOf(schedule));
+      drawLastRun(lastRun, schedule);
       nextRun.classList.toggle("failed", schedule.state === "overdue");
     });
     const problems = schedules.filter((each) => hasFailed(each) || each.state === "overdue").length;

@@ -146,6 +146,7 @@
   const panels = [];
   let shown = null;
   let timer = 0;
+  let standingTimer = 0;
   let isAdmitted = false;
   let revision = 0;
 
@@ -166,7 +167,10 @@
 
   const drawStanding = () => {
     const { readAt } = shown;
-    const isOld = Date.now() - readAt > OLD_MS;
+    const freshMs = readAt + OLD_MS - Date.now();
+    const isOld = freshMs <= 0;
+    clearTimeout(standingTimer);
+    if (freshMs > 0) standingTimer = setTimeout(drawStanding, freshMs);
     standing.classList.toggle("old", isOld);
     setText(standing, isOld ? `this node's copy, as of ${new Date(readAt).toLocaleTimeString([], { hourCycle: "h23" })}` : revision ? `this node's copy, at revision ${revision}` : "");
   };
@@ -189,7 +193,7 @@
     } catch (error) {
       if (own !== update) return;
       if (error.isDenied) readable = null;
-      setText(problem, `Not up to date: ${error.message}.`);
+      setText(problem, `Not up to date: ${raft.reasonOf(error)}.`);
     }
     drawStanding();
     timer = setTimeout(refresh, Math.max(INTERVAL_MS, restAfter(started)));
@@ -201,6 +205,7 @@
       each.content.hidden = each !== panel;
       each.tab.setAttribute("aria-pressed", each === panel);
     }
+    drawStanding();
     refresh();
   };
 
@@ -223,12 +228,8 @@
     leadership = `${leader?.id} ${leader?.serving}`;
     if (!isAdmitted) admit(true);
     else if (leadership !== before) refresh(); // a call may wait for the old leader, or rest after its timeout
-    drawStanding();
   });
-  raft.on("lost", () => {
-    leadership = ""; // so that the node's return causes an update
-    drawStanding();
-  });
+  raft.on("lost", () => (leadership = "")); // so that the node's return causes an update
   raft.on("logout", () => admit(false));
   document.addEventListener("visibilitychange", refresh);
 

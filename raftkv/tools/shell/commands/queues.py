@@ -23,12 +23,7 @@ from typing import Any, Final
 
 from raftkv.client.client import Client
 from raftkv.client.coordination.queues.cancellation import GROUP, discard_failed, discard_jobs
-from raftkv.client.coordination.queues.failure_records import (
-    MAX_MESSAGE_BYTES,
-    JobFailure,
-    decode_record,
-    delete_records,
-)
+from raftkv.client.coordination.queues.failure_records import JobFailure, decode_record, delete_records
 from raftkv.client.coordination.queues.job_status import JobStatus, list_jobs
 from raftkv.client.coordination.queues.retrying import FailedJob, in_ordered_groups, retry_group
 from raftkv.client.errors import Error, OutcomeUnknown
@@ -37,7 +32,7 @@ from raftkv.client.keys.entries import Entry
 from raftkv.client.store import RemoteStore
 from raftkv.common.protocol.celery_jobs import original_id
 from raftkv.common.protocol.client_identity import show_process
-from raftkv.common.protocol.json_fields import mark_cut
+from raftkv.common.protocol.json_fields import MAX_EXCEPTION_MESSAGE_BYTES, mark_cut
 from raftkv.common.protocol.lock_keys import bounds
 from raftkv.common.protocol.queue_keys import FAILED, FAILURE_RECORDS, JOBS, MAX_LISTED_JOBS, is_failed_job
 from raftkv.common.system.progress import counting
@@ -178,7 +173,7 @@ def failed(client: Client, name: bytes, limit: int = FAILED_SHOWN) -> list[Entry
 def _reason(failure: JobFailure | None) -> str:
     if failure is None:
         return "no record of its failure: see the workers' logs"
-    message = mark_cut(failure.message, MAX_MESSAGE_BYTES)
+    message = mark_cut(failure.message, MAX_EXCEPTION_MESSAGE_BYTES)
     exception = ": ".join(filter(None, (failure.exception, message))) or "the handler has released it"
     when = f"{failure.time:%Y-%m-%d %H:%M:%S} UTC"
     return printable(f"failed at {when} in attempt {failure.attempts} on {failure.process}: {exception}".encode())

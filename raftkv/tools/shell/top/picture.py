@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from raftkv.server.web.moment import EVENT_KINDS, Moment, ObservedEvent, ObservedMember
+from raftkv.server.web.moment import CONFIGURATION_CHANGES, EVENT_KINDS, Moment, ObservedEvent, ObservedMember
 
 _BAR: Final = 10
 """The width of a bar that shows how much time remains."""
@@ -149,11 +149,26 @@ def _event_line(event: ObservedEvent, offset: float) -> str:
     """Format an event as one line. Adding `offset` to the event's time gives seconds since 1970."""
     when = time.strftime("%H:%M:%S", time.localtime(event["time"] + offset))
     does = EVENT_KINDS.get(event["kind"], event["kind"]).replace("`peer`", f"member {event['peer']}")
+    effects = _effects(event)
+    if effects:
+        does = f"appends an entry that {' and '.join(effects.values())}"
     details = ", ".join(
         str(value) if name == "reason" else f"{name} {' '.join(map(str, value)) if isinstance(value, list) else value}"
         for name, value in event["details"].items()
+        if name not in effects
     )
     return _clean(f"{when}  member {event['member']} {does}" + (f" ({details})" if details else ""))
+
+
+def _effects(event: ObservedEvent) -> dict[str, str]:
+    """Say what a configuration's entry does, by the names of the event's details."""
+    if event["kind"] != "configuration":
+        return {}
+    return {
+        change: effect.replace("`members`", f"{'member' if len(ids) == 1 else 'members'} {', '.join(map(str, ids))}")
+        for change, effect in CONFIGURATION_CHANGES.items()
+        if (ids := event["details"].get(change))
+    }
 
 
 def _clean(text: str) -> str:

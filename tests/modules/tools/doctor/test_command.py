@@ -39,7 +39,9 @@ def test_url_may_follow_the_command_like_an_address(command, cluster, capfd):
 
 
 @pytest.mark.parametrize(
-    ("name", "shown"), [("注文" * 2, "'注文注文'"), ("注文" * 20, f"'{'注文' * 13}'...")], ids=["short", "long"]
+    ("name", "shown"),
+    [("注文" * 2, "'注文注文'"), ("注文" * 20, f"'{'注文' * 13}'...'{'注文' * 4}'")],
+    ids=["short", "long"],
 )
 def test_doctor_prints_a_japanese_name_as_text(cluster, capfd, name, shown):
     with cluster.client() as client:
@@ -49,6 +51,18 @@ def test_doctor_prints_a_japanese_name_as_text(cluster, capfd, name, shown):
     main(["doctor", cluster.addresses[0]])
     cluster.clear()
     assert f"the queue {shown} has 1 failed job" in capfd.readouterr().out
+
+
+@pytest.mark.parametrize("stem", ["q" * 90, "q" * 200, "注" * 70], ids=["whole", "abridged", "split-character"])
+def test_doctor_shows_the_ends_of_long_names(cluster, capfd, stem):
+    with cluster.client() as client:
+        for ending in "ab":
+            queue = client.queue(stem + ending, max_attempts=1)
+            queue.put(1)
+            queue.take().release()
+    main(["doctor", cluster.addresses[0]])
+    cluster.clear()
+    assert re.findall(r"(..)' has 1 failed job", capfd.readouterr().out) == [f"{stem[-1]}a", f"{stem[-1]}b"]
 
 
 def test_doctor_marks_the_cut_in_a_long_exception(cluster, capfd):

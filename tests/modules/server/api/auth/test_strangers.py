@@ -331,3 +331,16 @@ def test_grpcio_demands_a_certificate(secured):
             root.set("k", "v")
         with secured.client(2) as stranger, pytest.raises(NotApplied):
             stranger.get("k")
+
+
+def refusal_of_page(members):
+    address = members.config.http_listen or members.addresses[1]
+    with closing(http.client.HTTPConnection(address, timeout=30, source_address=("127.0.0.1", 0))) as connection:
+        connection.request("GET", "/raft.json")
+        response = connection.getresponse()
+        return response.status, response.getheader("Raftkv-Authentication")
+
+
+def test_refused_page_is_told_whether_a_login_would_help(closed, with_users):
+    assert refusal_of_page(closed) == (401, "off")
+    assert refusal_of_page(with_users) == (401, "on")

@@ -70,6 +70,15 @@ def test_latest_events_are_shown_with_their_time(monkeypatch):
     ]
 
 
+def test_configuration_is_described_by_its_effects():
+    change = event("configuration", 940.0, details={"index": 7, "promoted": [4], "bound": [1, 2]})
+    line = draw(moment(LEADER, events=[change]), Screen(200, 40), 0.0)[-1]
+    assert line.endswith(
+        "member 1 appends an entry that promotes member 4 to a voter and lets the cluster detect a lost disk at "
+        "members 1, 2 (index 7)"
+    )
+
+
 def test_leader_that_waits_for_an_old_lease_says_so():
     waiting = {**LEADER, "serving": False, "lease_wait": 1.5}
     lines = draw(moment(waiting), WIDE, 0.0)
