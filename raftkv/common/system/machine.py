@@ -1,6 +1,7 @@
 """Identifies the machine that runs this process, and finds out whether it is physical."""
 
 import hashlib
+import os
 import re
 import socket
 import sys
@@ -9,7 +10,11 @@ from pathlib import Path
 from typing import Final
 
 _VIRTUAL_CLOCK: Final = re.compile("kvm|xen|hyperv")
-_VIRTUAL_HARDWARE: Final = re.compile("QEMU|KVM|Bochs|Xen|VMware|Virtual|Parallels")
+_VIRTUAL_HARDWARE: Final = re.compile(
+    "QEMU|KVM|Bochs|Xen|VMW|VMware|Virtual|innotek|Parallels|BHYVE|Hyper-V|OpenStack|KubeVirt|Google Compute Engine"
+)
+_HARDWARE_FILES: Final = ("sys_vendor", "product_name", "product_version", "board_vendor", "bios_vendor")
+_EC2_METAL: Final = re.compile(r"\.metal(-|$)")
 
 
 @cache
@@ -37,9 +42,25 @@ def _shows_no_hypervisor(root: Path) -> bool:
     flags = re.search(r"(?m)^flags\s*:(.*\bsse2\b.*)", read_kernel_file(root / "proc/cpuinfo"))
     if flags is None or "hypervisor" in flags[1].split() or read_kernel_file(root / "sys/hypervisor/type"):
         return False
+    if os.path.exists(root / "proc/xen"):
+        return False
     clocks = read_kernel_file(root / "sys/devices/system/clocksource/clocksource0/available_clocksource")
-    hardware = "".join(read_kernel_file(root / "sys/class/dmi/id" / name) for name in ("sys_vendor", "product_name"))
-    return bool(clocks) and not _VIRTUAL_CLOCK.search(clocks) and not _VIRTUAL_HARDWARE.search(hardware)
+    return bool(clocks) and not _VIRTUAL_CLOCK.search(clocks) and not _has_virtual_hardware(root)
+
+
+def _has_virtual_hardware(root: Path) -> bool:
+    """Check the firmware's tables (SMBIOS) for the signs that systemd-detect-virt knows."""
+    names = {file: read_kernel_file(root / "sys/class/dmi/id" / file).strip() for file in _HARDWARE_FILES}
+    if any(map(_VIRTUAL_HARDWARE.search, names.values())) or names["board_vendor"] == "Oracle Corporation":
+        return True
+    if "Amazon EC2" in names.values() and not _EC2_METAL.search(names["product_name"]):
+        return True
+    try:
+        bios = (root / "sys/firmware/dmi/entries/0-0/raw").read_bytes()
+    except OSError:  # only root may read it
+        return False
+    # The second byte is the record's length. Bit 4 at offset 0x13 marks a virtual machine (SMBIOS 3.4, 7.1.2.2).
+    return len(bios) > 0x13 and bios[1] > 0x13 and bool(bios[0x13] & 0x10)
 
 
 def read_kernel_file(path: Path) -> str:

@@ -7,6 +7,8 @@ import pytest
 from raftkv.common.system.machine import is_physical
 
 CLOCKS = "sys/devices/system/clocksource/clocksource0/available_clocksource"
+DMI = "sys/class/dmi/id"
+BIOS = "sys/firmware/dmi/entries/0-0/raw"
 SERVER = {
     "proc/cpuinfo": "processor\t: 0\nflags\t\t: fpu tsc sse sse2 vmx\nvmx flags\t: vnmi ept\n",
     CLOCKS: "tsc hpet acpi_pm\n",
@@ -28,8 +30,19 @@ def root(tmp_path, monkeypatch):
     return with_files
 
 
-def test_server_without_a_hypervisor_is_physical(root):
-    assert is_physical(root(SERVER))
+@pytest.mark.parametrize(
+    "difference",
+    [
+        {},
+        {f"{DMI}/sys_vendor": "Amazon EC2\n", f"{DMI}/product_name": "m5.metal\n"},
+        {f"{DMI}/sys_vendor": "Amazon EC2\n", f"{DMI}/product_name": "m7i.metal-24xl\n"},
+        {BIOS: "\0\x18".ljust(0x13, "\0") + "\x0d"},
+        {BIOS: "\0\x12".ljust(0x13, "\0") + "\x1d"},  # a short record, followed by its strings
+    ],
+    ids=str,
+)
+def test_server_without_a_hypervisor_is_physical(root, difference):
+    assert is_physical(root(SERVER | difference))
 
 
 @pytest.mark.parametrize(
@@ -43,6 +56,17 @@ def test_server_without_a_hypervisor_is_physical(root):
         {CLOCKS: None},
         {"sys/class/dmi/id/sys_vendor": "QEMU\n"},
         {"sys/class/dmi/id/product_name": "VirtualBox\n"},
+        {f"{DMI}/product_name": "OpenStack Nova\n"},
+        {f"{DMI}/sys_vendor": "KubeVirt\n"},
+        {f"{DMI}/bios_vendor": "BHYVE\n"},
+        {f"{DMI}/sys_vendor": "Amazon EC2\n", f"{DMI}/product_name": "m5.large\n"},
+        {f"{DMI}/bios_vendor": "Amazon EC2\n"},
+        {f"{DMI}/product_name": "Google Compute Engine\n"},
+        {f"{DMI}/product_version": "Hyper-V UEFI Release v4.1\n"},
+        {f"{DMI}/board_vendor": "Oracle Corporation\n"},
+        {f"{DMI}/bios_vendor": "innotek GmbH\n"},
+        {BIOS: "\0\x18".ljust(0x13, "\0") + "\x1d"},
+        {"proc/xen/capabilities": ""},
     ],
     ids=str,
 )
