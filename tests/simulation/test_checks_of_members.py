@@ -195,7 +195,7 @@ def test_an_acknowledged_entry_may_be_replaced_in_a_later_term() -> None:
 def test_two_valid_leases_are_noticed() -> None:
     cluster = Cluster()
     for member in (1, 2):
-        cluster.start(member, term=member).raft.lease = LeaderLease(member, until=10.0)
+        cluster.start(member, term=member).raft.lease = LeaderLease(member, until=10.0, wall_from=0.0, wall_until=1.0)
     with pytest.raises(Violation, match="n2 holds a valid lease of term 2, and n1 one of term 1"):
         cluster.checks.after_round(2)
 
@@ -203,7 +203,7 @@ def test_two_valid_leases_are_noticed() -> None:
 def test_a_lease_may_begin_when_another_has_ended() -> None:
     cluster = Cluster()
     for member, until in ((1, -1.0), (2, 10.0)):
-        cluster.start(member, term=member).raft.lease = LeaderLease(member, until)
+        cluster.start(member, term=member).raft.lease = LeaderLease(member, until, wall_from=0.0, wall_until=1.0)
         cluster.checks.after_round(member)
 
 
@@ -223,7 +223,7 @@ def commit_inside_a_lease(cluster: Cluster) -> None:
     cluster.checks.configuration = Configuration(frozenset({1, 2, 3}))
     cluster.durable(1, None, first)
     cluster.durable(2, HardState(term=2), first)
-    cluster.start(3, term=1).raft.lease = LeaderLease(1, 10.0)
+    cluster.start(3, term=1).raft.lease = LeaderLease(1, 10.0, wall_from=0.0, wall_until=1.0)
     replica.raft.log.committed_index = 1
     cluster.checks.after_round(1)
 

@@ -14,6 +14,7 @@ from tests.support.long_tests import LONG, slow_test
 SEEDS = range(CONFIRMATIONS_FROM, CONFIRMATIONS_FROM + (100 if LONG else 6))
 WITH_SERVICES = (2_100_080, 2_100_140)
 STALE_UNDER_A_LEASE = 2_100_002
+WITH_CHECKPOINTS = (2_200_003, 2_200_005)
 
 
 class WithLeases(Simulation):
@@ -61,6 +62,15 @@ def test_services_confirm_their_reads_while_clocks_stop(seed):
     assert not report.violation, f"{report.violation}\nreplay with: {replay_command(seed)}"
     assert report.counts["faults", Fault.STOPPED_CLOCK]
     assert report.counts["etcd's API", "reads that a quorum confirms"]
+
+
+@slow_test
+@pytest.mark.parametrize("seed", WITH_CHECKPOINTS)
+def test_lease_of_a_restored_leader_overlaps_no_later_term(seed):
+    assert draw(seed).has_checkpoints
+    report = simulate(seed)
+    assert not report.violation, f"{report.violation}\nreplay with: {replay_command(seed)}"
+    assert report.counts["faults", Fault.STOPPED_CLOCK]
 
 
 @slow_test

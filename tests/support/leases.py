@@ -14,7 +14,8 @@ def lease_due(raft: Raft) -> LeaderLease | None:
         return None
     rounds = role.rounds
     reached = reached_by_quorum(raft.configuration.voters, {**rounds._acknowledged, raft.id: rounds.current})
-    began = dict(rounds._began).get(reached)
-    if began is None:
-        return None
-    return LeaderLease(raft.current_term, began + config.lease_duration_ms / 1000 * (1 - config.clock_drift))
+    duration = config.lease_duration_ms / 1000 * (1 - config.clock_drift)
+    for round, began, wall_time in rounds._began:
+        if round == reached:
+            return LeaderLease(raft.current_term, began + duration, wall_time, wall_time + duration)
+    return None

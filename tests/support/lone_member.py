@@ -222,7 +222,7 @@ class LoneMember:
         return [event.token for event in self.events if isinstance(event, Served)]
 
     def has_lease(self) -> bool:
-        return self.raft.lease is not None and self.raft.lease.is_valid(self.now)
+        return self.raft.lease is not None and self.raft.lease.is_valid(self.now, self.raft.wall_time)
 
     # ---- inputs ------------------------------------------------------------------------------------------------------
 

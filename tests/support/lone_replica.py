@@ -61,6 +61,7 @@ class LoneReplica:
     events: list[str] = field(default_factory=list)
     sent: list[Message] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
+    wall_time: float = 0.0
 
     def __post_init__(self) -> None:
         self.storage = RecordingStorage(self.events.append)
@@ -80,6 +81,7 @@ class LoneReplica:
             self.notes.append,
             SnapshotPolicy(),
             NoSaver(),
+            wall_time=lambda: self.wall_time,
         )
 
     def send(self, message: Message) -> None:

@@ -128,7 +128,7 @@ class Member:
 
     def has_lease(self, now: float) -> bool:
         lease = self.raft.lease
-        return lease is not None and lease.is_valid(self.clock(now))
+        return lease is not None and lease.is_valid(self.clock(now), self.raft.wall_time)
 
 
 @dataclass(frozen=True)

@@ -12,7 +12,10 @@ import mmap, struct, sys, time
 with open(f"paused-{{sys.argv[1]}}", "rb") as file:
     paused = mmap.mmap(file.fileno(), 8, access=mmap.ACCESS_READ)
 def stopped(clock):
-    return lambda *which: clock(*which) - struct.unpack("d", paused)[0]
+    def read(*which):
+        is_wall = clock.__name__ == "time" or which == (0,)  # CLOCK_REALTIME
+        return clock(*which) - (0 if is_wall and {wall_clock_runs} else struct.unpack("d", paused)[0])
+    return read
 for name in {{"clock_gettime", "monotonic", "time"}} & {{*vars(time)}}:
     setattr(time, name, stopped(getattr(time, name)))
 
@@ -26,9 +29,10 @@ sys.exit(main())
 """
 
 
-def virtualize(cluster: Cluster, has_own_machines: bool = False) -> None:
-    """Call this before the nodes start. With `has_own_machines`, each node reports a machine of its own."""
-    cluster.program = ["-c", _PROGRAM.format(has_own_machine=has_own_machines)]
+def virtualize(cluster: Cluster, has_own_machines: bool = False, wall_clock_runs: bool = False) -> None:
+    """Call this before the nodes start. With `has_own_machines`, each node reports a machine of its own. With
+    `wall_clock_runs`, a pause is like a checkpoint that CRIU restores."""
+    cluster.program = ["-c", _PROGRAM.format(has_own_machine=has_own_machines, wall_clock_runs=wall_clock_runs)]
     for node in cluster.nodes:
         (cluster.directory / f"paused-{node.id}").write_bytes(bytes(8))
 

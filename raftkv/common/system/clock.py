@@ -98,3 +98,7 @@ def lease_clock(system: Any) -> Callable[[], float]:
 
 now: Final = lease_clock(time)
 """Returns the seconds since a fixed moment. Only differences have a meaning."""
+wall_time: Final[Callable[[], float]] = (
+    partial(time.clock_gettime, time.CLOCK_REALTIME) if hasattr(time, "clock_gettime") else partial(time.time)
+)
+"""Returns the system's wall clock, in seconds since 1970. Unlike `time.time`, freezegun does not replace it."""

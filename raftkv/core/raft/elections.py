@@ -339,7 +339,7 @@ def _become_leader(member: Member, candidate: Candidate) -> None:
     serve_from = _end_of_promises(member, promised_until)
     member.role = leader = Leader(
         progress={peer: Progress(next_index=last + 1) for peer in member.configuration.members - {member.id}},
-        rounds=Rounds(member.id, member.now),
+        rounds=Rounds(member.id, member.now, member.wall_time),
         heartbeat_due=member.now + member.config.heartbeat_interval,
         term_start_index=term_start_index,
         serve_from=serve_from,

@@ -347,6 +347,9 @@ class Member:
             # the longest one just now.
             self.promises.promise(0, 0, hard_state.longest_promise_ms, now)
         self.now = now
+        self.wall_time = 0.0
+        """The wall clock's time, which only ends this member's own lease (tracker/lease.py). The driver sets it after a
+        read has arrived. At other times it may be old, which shortens the lease."""
         self.timeout = AdaptiveTimeout(config.election_timeout)
         self.round_trips: dict[int, float] = {}
         """Peer -> the round-trip time to it in seconds, as far as the driver has measured that."""

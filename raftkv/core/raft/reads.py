@@ -15,7 +15,7 @@ from raftkv.core.raft.tracker.quorum import quorum_size
 
 def accept_read(member: Member, leader: Leader, token: int, confirmed_in: int) -> None:
     """Store a read with the round that must confirm it, if it needs one."""
-    under_lease = member.lease is not None and member.lease.is_valid(member.now)
+    under_lease = member.lease is not None and member.lease.is_valid(member.now, member.wall_time)
     # The current round is too old: another leader may have been elected between its start and the arrival of the read.
     round = 0 if under_lease or confirmed_in == member.current_term else leader.rounds.current + 1
     leader.reads.append(WaitingRead(token, member.log.committed_index, round))
@@ -68,4 +68,6 @@ def renew_lease(member: Member, leader: Leader) -> None:
     if member.config.lease_duration and member.is_serving and acknowledged:
         duration = member.config.lease_duration_ms / 1000 * (1 - member.config.clock_drift)
         until = leader.rounds.quorum_round_began_at(voters) + duration
-        member.lease = LeaderLease(member.current_term, until) if until > -math.inf else None
+        wall_from = leader.rounds.oldest_wall_time
+        lease = LeaderLease(member.current_term, until, wall_from, wall_from + duration)
+        member.lease = lease if until > -math.inf else None

@@ -153,7 +153,7 @@ def _forget_longer_promise(member: Member, duration_ms: int) -> None:
 def begin_round(member: Member, leader: Leader, may_send_entries: bool = True) -> None:
     """Begin a round: send a request to every follower, with entries if it needs some. Its reply acknowledges the round
     (tracker/lease.py)."""
-    leader.rounds.begin(member.now)
+    leader.rounds.begin(member.now, member.wall_time)
     leader.heartbeat_due = member.now + member.config.heartbeat_interval
     if member.now >= leader.quorum_first.choose_at and leader.transfer is None and not leader.durability:
         voters = member.configuration.voters

@@ -60,6 +60,8 @@ from raftkv.core.state.store import Found
 from raftkv.core.state.term_starts import has_another_term_at, show_two_leaders
 from raftkv.core.storage.interface import LogStorage, MustRestart
 
+_WALL_TIME_INTERVAL_S: Final = 0.005
+"""How often rounds without reads read the wall clock. A lease is shorter by up to this time."""
 _LOST: Final = Durability.LOST  # a constant, because reading a member of an Enum calls a function
 
 
@@ -138,11 +140,12 @@ class Replica:
         wall_clocks: WallClocks = dict,
         cpu_time: Callable[[], float] = float,
         expects_history: bool = False,
+        wall_time: Callable[[], float] = float,
     ) -> None:
         """`machine` has loaded the storage's snapshot (`load_snapshot`) and has applied the log up to
         `storage.commit_index` (`LogStorage.replay`). `note` adds a line to the node's log. For `index_reached` and
         `state_replaced` see the methods of `Comparison`. `cpu_time` returns the calling thread's CPU time. For
-        `expects_history` see `Intake`."""
+        `expects_history` see `Intake`. `wall_time` reads this machine's wall clock."""
         if machine.applied_index != storage.commit_index:
             raise ValueError(f"applied index {machine.applied_index} differs from commit index {storage.commit_index}")
         self.machine = machine
@@ -172,6 +175,8 @@ class Replica:
         self.send = send
         """Sends a message to another member. In a node, this is `Outbox.send` (node/outbox.py)."""
         self.cpu_time = cpu_time
+        self.wall_time = wall_time
+        self._wall_time_due = -math.inf
         self._note = note
         self._writers: dict[int, tuple[int, ReplicaCaller]] = {}
         """Log index -> (term, caller). All have the same term, because a leader that steps down responds to all of
@@ -272,6 +277,9 @@ class Replica:
     def step(self, inputs: Iterable[Input], now: float) -> None:
         """Process inputs, but leave the resulting Ready to the next round. Unless the next round follows at once, pass
         only messages for which `Raft.can_wait` is true."""
+        if now >= self._wall_time_due:
+            self._wall_time_due = now + _WALL_TIME_INTERVAL_S
+            self.raft.wall_time = self.wall_time()
         for item in inputs:
             process = _PROCESSED_BY.get(type(item))
             if process is None:
@@ -291,6 +299,7 @@ class Replica:
 
     def heartbeat_during_apply(self, heartbeats: list[AppendEntries], now: float) -> None:
         """Process inputs for which `Raft.is_heartbeat` is true, and send heartbeats, in a pause of a long round."""
+        self.raft.wall_time = self.wall_time()
         self._send_all(self.raft.heartbeat_during_apply(heartbeats, now))
 
     def _process_housekeeping(self, item: Housekeeping, now: float) -> None:
@@ -352,6 +361,7 @@ class Replica:
     def _process_query(self, query: Query, now: float) -> None:
         token = self._next_token
         self._next_token += 1
+        self.raft.wall_time = self.wall_time()
         self.raft.read(token, now, query.confirmed_in)
         self._readers[token] = query
 
@@ -559,10 +569,11 @@ class Replica:
         if confirmed_in:
             quorum = raft.read_quorum
             return found if quorum is not None and quorum.term == term else None
-        return found if self._term_of_lease(clock) == term else None
+        lease = raft.lease
+        return found if lease is not None and lease.term == term and lease.is_valid(clock(), self.wall_time()) else None
 
     def _term_of_lease(self, clock: Callable[[], float]) -> int:
-        """The term of the leader's lease; 0 if it has no valid one."""
+        """The term of the leader's lease; 0 if it has none, or if that has ended by the monotonic clock."""
         lease = self.raft.lease
         return lease.term if lease is not None and clock() < lease.until else 0
 

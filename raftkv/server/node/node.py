@@ -140,6 +140,7 @@ class NodeRuntime:
             wall_clocks=lambda: wall_clocks(self.host),
             cpu_time=time.thread_time,
             expects_history=True,
+            wall_time=clock.wall_time,
         )
 
     def _build_host(self, mode: StartMode, tls: ServerTls | None) -> None:

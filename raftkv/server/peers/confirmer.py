@@ -65,7 +65,10 @@ class Confirmer:
         the order of the reads. Returns False instead if the leader's lease is valid, or if it can't ask."""
         raft = self._raft
         lease = raft.lease
-        if raft.read_quorum is None or self._stream_type is None or (lease is not None and clock.now() < lease.until):
+        if raft.read_quorum is None or self._stream_type is None:
+            return False
+        # The replica's last wall time suffices here: the replica reads the clock again before it relies on the lease.
+        if lease is not None and lease.is_valid(clock.now(), raft.wall_time):
             return False
         self._arrived.append(confirmed)
         self._loop.raise_alarm()

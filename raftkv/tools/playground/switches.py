@@ -71,7 +71,8 @@ SWITCHES: Final = {
         "diss. 6.4.1",
         (
             Edit("core.replica.replica", " and clock() < lease.until"),
-            Edit("core.raft.reads", " and member.lease.is_valid(member.now)"),
+            Edit("core.replica.replica", " and lease.is_valid(clock(), self.wall_time())"),
+            Edit("core.raft.reads", " and member.lease.is_valid(member.now, member.wall_time)"),
         ),
     ),
 }

@@ -240,7 +240,7 @@ ALGORITHM = [
         _LEASE,
         "Rounds.quorum_round_began_at",
         "= self._began[0]",
-        "= self._began[0][0], self._began[-1][1]",
+        "= self._began[0][0], *self._began[-1][1:]",
         "tests/modules/core/raft/tracker/test_lease.py",
     ),
     one_change(

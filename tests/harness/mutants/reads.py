@@ -13,6 +13,7 @@ _CONFIRMATION = "core/raft/tracker/confirmation.py"
 _INQUIRER = "core/replica/inquirer.py"
 _CONFIRMING = ("tests/modules/core/raft/test_confirmations.py",)
 _INQUIRING = ("tests/modules/core/replica/test_inquirer.py",)
+_WALL_CLOCK = ("tests/modules/core/replica/test_wall_clock.py",)
 _RULES = (
     "tests/modules/core/raft/test_leader_lease.py",
     "tests/modules/core/raft/test_lease_promises.py",
@@ -122,9 +123,25 @@ READS = [
     ),
     Mutant(
         "a lease never ends",
-        (Patch(_LEASE, "LeaderLease.is_valid", "return now < self.until", "return True"),),
+        (Patch(_LEASE, "LeaderLease.is_valid", "now < self.until and ", ""),),
         ("tests/modules/core/raft/tracker/test_lease.py",),
         (3,),
+    ),
+    Mutant(
+        "a lease outlasts a checkpoint",
+        (Patch(_LEASE, "LeaderLease.is_valid", " < self.wall_until", ""),),
+        _WALL_CLOCK,
+        (2_200_003,),
+    ),
+    Mutant(
+        "a lock-free read uses the wall time of the last round",
+        (Patch(_REPLICA, "Replica.read_without_lock", "self.wall_time()", "raft.wall_time"),),
+        _WALL_CLOCK,
+    ),
+    Mutant(
+        "a query uses the wall time of the last round",
+        (Patch(_REPLICA, "Replica._process_query", "self.raft.wall_time = self.wall_time()", "pass"),),
+        _WALL_CLOCK,
     ),
     Mutant(
         "a leader's lease begins with the reply, not the request",
@@ -316,8 +333,8 @@ READS = [
             Patch(
                 _REPLICA,
                 "Replica.read_without_lock",
-                "return found if self._term_of_lease(clock) == term else None",
-                "return found",
+                "lease is not None and lease.term == term and lease.is_valid(clock(), self.wall_time())",
+                "True",
             ),
         ),
         ("tests/modules/core/raft/test_reads.py",),
@@ -328,8 +345,8 @@ READS = [
             Patch(
                 _REPLICA,
                 "Replica.read_without_lock",
-                "self._term_of_lease(clock) == term",
-                "self._term_of_lease(clock)",
+                " and lease.term == term",
+                "",
             ),
         ),
         ("tests/modules/core/raft/test_reads.py",),
@@ -340,8 +357,8 @@ READS = [
             Patch(
                 _REPLICA,
                 "Replica.read_without_lock",
-                "self._term_of_lease(clock) == term",
-                "self._term_of_lease(lambda: 0.0) == term",
+                "lease.is_valid(clock(),",
+                "lease.is_valid(0.0,",
             ),
         ),
         ("tests/modules/core/raft/test_reads.py",),

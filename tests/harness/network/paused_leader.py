@@ -1,6 +1,7 @@
 """A hypervisor pauses the leader, and the others elect a new one. Prints what the old leader then reads.
 
-test_paused_leader.py runs this program in a sandbox. Its arguments are a directory, and settings as KEY=value.
+test_paused_leader.py runs this program in a sandbox. Its arguments are a directory, the kind of pause (hypervisor or
+checkpoint), and settings as KEY=value.
 """
 
 import sys
@@ -41,7 +42,7 @@ def read_after_pause(cluster: Cluster, network: SwitchedNetwork) -> str:
     return reply.data if reply.success else "refused"
 
 
-def main(directory: str, *words: str) -> None:
+def main(directory: str, pause: str, *words: str) -> None:
     furnish()
     settings = {"LEASE_DURATION": 3, "ELECTION_TIMEOUT": 1} | dict(word.split("=") for word in words)
     with (
@@ -49,7 +50,7 @@ def main(directory: str, *words: str) -> None:
         Cluster(Path(directory), settings=settings, addresses=network.addresses) as cluster,
     ):
         network.connect(cluster)
-        virtualize(cluster)
+        virtualize(cluster, wall_clock_runs=pause == "checkpoint")
         cluster.start()
         print(read_after_pause(cluster, network))
 

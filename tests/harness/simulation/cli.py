@@ -104,6 +104,7 @@ def _special_seeds() -> str:
         (plan.FIREWALLS_FROM, plan.FIREWALLS_EVERY, "firewalls that block connections to a member"),
         (plan.DELETIONS_FROM, 1, "directories that are deleted under a process (some of these seeds)"),
         (plan.CONFIRMATIONS_FROM, 1, "reads that a quorum confirms, and stopped clocks (half of these seeds)"),
+        (plan.CHECKPOINTS_FROM, 1, "leases that the wall clock ends, and checkpoints (a quarter of these seeds)"),
     ]
     lines = (f"  --first {first:<4} --every {every:<2}  {what}" for first, every, what in rows)
     return "\n".join(["what only some seeds have:", *lines])

@@ -44,7 +44,8 @@ class Confirmations:
     def wait(self, confirmed: Confirmed) -> bool:
         """Call `confirmed` later, unless this returns False: the read needs no confirmation, or can't get one."""
         quorum, lease = self._raft.read_quorum, self._raft.lease
-        if not self._has_links or quorum is None or (lease is not None and lease.is_valid(self._member.clock.read())):
+        has_lease = lease is not None and lease.is_valid(self._member.clock.read(), self._raft.wall_time)
+        if not self._has_links or quorum is None or has_lease:
             return False
         for peer in sorted(quorum.voters.keys() - self._links):
             self._links.add(peer)

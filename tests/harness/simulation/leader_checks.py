@@ -200,14 +200,17 @@ class LeaderChecks(ObservedMembers):
         """The members that could serve reads under a lease now, including paused ones."""
         found = []
         for member, view in self._views.items():
-            lease = view.replica.raft.lease if view.replica is not None else None
-            if lease is not None and lease.is_valid(view.clock.read()):
+            if view.replica is None:
+                continue
+            lease = view.replica.raft.lease
+            if lease is not None and lease.is_valid(view.clock.read(), view.replica.wall_time()):
                 found.append((member, lease))
         return found
 
     def _check_lease(self, member: int, view: View) -> None:
         assert view.lease is not None
-        if not view.lease.is_valid(view.clock.read()):
+        assert view.replica is not None
+        if not view.lease.is_valid(view.clock.read(), view.replica.wall_time()):
             return
         for other, lease in self._holders():
             if other != member:

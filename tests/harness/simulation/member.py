@@ -75,7 +75,7 @@ from tests.harness.simulation.disk import Boundary, Crashed, SimulatedDisk
 from tests.harness.simulation.etcd.service import Service
 from tests.harness.simulation.network import Network, Packet
 from tests.harness.simulation.observed_members import incarnation_of
-from tests.harness.simulation.plan import BATCHING_FROM, Fault, Plan
+from tests.harness.simulation.plan import BATCHING_FROM, CHECKPOINTS_FROM, Fault, Plan
 from tests.harness.simulation.small_machines import SmallMachine
 from tests.harness.simulation.snapshot_saver import SimulatedSaver
 from tests.harness.simulation.snapshot_streams import SnapshotPacket, SnapshotStreams
@@ -357,6 +357,7 @@ class Member:
             lambda: self.comparer and self.comparer.index_reached(),
             lambda: self.comparer and self.comparer.state_replaced(),
             cpu_time=lambda: self._apply_latency,
+            wall_time=self.clock.wall_time if plan.seed >= CHECKPOINTS_FROM else float,
         )
         self.checks.started(self.id, self.replica)
         self.replica.intake.may_gather = plan.seed >= BATCHING_FROM
@@ -572,12 +573,12 @@ class Member:
 
     def pause_machine(self) -> None:
         """Stop the process and its clocks, as a hypervisor does. As with LEASES = auto, the process gives up its lease
-        before this can happen."""
+        before this can happen. At a checkpoint it keeps its lease, and the wall clock goes on."""
         if self.replica is not None:
-            if not self._plan.insists_on_leases:
+            if not (self._plan.insists_on_leases or self._plan.has_checkpoints):
                 self.replica.raft.give_up_lease("its machine can be paused")
             self.pause()
-            self.clock.stop()
+            self.clock.stop(wall_clock_runs=self._plan.has_checkpoints)
 
     def resume(self) -> None:
         """Let it run again."""

@@ -111,6 +111,9 @@ DELETIONS_FROM: Final = 2_026_000
 CONFIRMATIONS_FROM: Final = 2_100_000
 """From this seed on, a leader without a valid lease asks for confirmations, and half of the runs have stopped clocks.
 In earlier seeds it uses only rounds of heartbeats, as a node does on grpcio."""
+CHECKPOINTS_FROM: Final = 2_200_000
+"""From this seed on, leaders also measure their leases on the wall clock, and some of the runs with stopped clocks have
+checkpoints instead."""
 VIOLATED_DRIFT: Final = 0.4
 """By what fraction a clock may run too fast or too slow if `Plan.drift_violated`."""
 BATCHING_FROM: Final = 2_000_000
@@ -203,6 +206,8 @@ class Plan:
     has_slow_install: bool = False
     has_small_machines: bool = False
     confirms_reads: bool = False
+    has_checkpoints: bool = False
+    """Whether a pause stops only the monotonic clock, as CRIU does. Leaders keep their leases."""
     insists_on_leases: bool = False
     """As with LEASES = on, a member keeps its lease although its machine may be paused."""
     is_upgraded: bool = False
@@ -293,6 +298,9 @@ def _with_confirmations(plan: Plan, rng: random.Random) -> Plan:
         return plan
     others = plan.faults if rng.random() < 0.5 else plan.faults & {*OF_MESSAGES, Fault.REPLAY, Fault.MEMBERSHIP}
     plan = replace(plan, faults=others | {Fault.STOPPED_CLOCK}, fault_seconds=max(plan.fault_seconds, 30 * plan.step))
+    if plan.seed >= CHECKPOINTS_FROM and rng.random() < 0.5:
+        # A wall clock that is set back by the length of the pause would hide it.
+        return replace(plan, has_checkpoints=True, faults=plan.faults - {Fault.CLOCK_JUMP})
     if plan.drift_violated or rng.random() < 0.5:
         return replace(plan, insists_on_leases=plan.drift_violated)
     return replace(plan, configs={id: replace(config, lease_duration=0.0) for id, config in plan.configs.items()})

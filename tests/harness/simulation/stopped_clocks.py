@@ -3,6 +3,8 @@
 A leader then resumes without a sign that time has passed, although another may have been elected and have written
 meanwhile. Clients often read from it before it hears of that. Its lease seems valid, so only a confirmation keeps those
 reads from being stale. The services' own timers (etcd/service.py) follow the true time, so they do notice the pause.
+
+In runs with checkpoints the wall clock goes on, and has to end the lease.
 """
 
 from tests.harness.simulation.calls import Reply

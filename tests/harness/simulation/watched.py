@@ -133,7 +133,8 @@ class WatchedReplica(Replica):
         for item in inputs:
             lease = self.raft.lease
             if isinstance(item, Query) and isinstance(item.caller, WatchedCaller):
-                item.caller.path = WITH_LOCK if lease is not None and lease.is_valid(now) else READ_INDEX
+                has_lease = lease is not None and lease.is_valid(now, self.wall_time())
+                item.caller.path = WITH_LOCK if has_lease else READ_INDEX
                 if item.confirmed_in == self.raft.current_term > 0:
                     item.caller.path = CONFIRMED
             super().step([item], now)

@@ -123,14 +123,20 @@ class Clock:
         """The wall clock minus the monotonic one, apart from their start."""
         self._stopped_at: float | None = None
         """The true time since which the clocks stand still."""
+        self._wall_clock_runs = False
+        """Whether the wall clock goes on meanwhile."""
         self.read = lease_clock(self)
         """The time that the real code reads on this machine, seconds."""
 
     def clock_gettime(self, clock: int) -> float:
         """The operating system's response on this machine."""
-        now = self._world.now if self._stopped_at is None else self._stopped_at
+        runs = clock == self.CLOCK_REALTIME and self._wall_clock_runs
+        now = self._world.now if self._stopped_at is None or runs else self._stopped_at
         steady = self._start + now * self._rate
         return steady + self._jumped if clock == self.CLOCK_REALTIME else steady
+
+    def wall_time(self) -> float:
+        return self.clock_gettime(self.CLOCK_REALTIME)
 
     def true_time(self, shown: float) -> float:
         """The true time at which a sleep ends that begins now and lasts until the member's clock shows `shown`."""
@@ -141,15 +147,20 @@ class Clock:
         """Set the wall clock forward, or back if negative."""
         self._jumped += seconds
 
-    def stop(self) -> None:
-        """Let both clocks stand still, as in a paused virtual machine."""
+    def stop(self, wall_clock_runs: bool = False) -> None:
+        """Let both clocks stand still, as in a paused virtual machine, or only the monotonic one, as for a process that
+        CRIU restores."""
         if self._stopped_at is None:
+            self._wall_clock_runs = wall_clock_runs
             self._stopped_at = self._world.now
 
     def resume(self) -> None:
         """Let them go on from where they have stopped."""
         if self._stopped_at is not None:
-            self._start -= (self._world.now - self._stopped_at) * self._rate
+            skipped = (self._world.now - self._stopped_at) * self._rate
+            self._start -= skipped
+            if self._wall_clock_runs:
+                self._jumped += skipped
             self._stopped_at = None
 
     @property

@@ -9,6 +9,10 @@ clocks whose rates differ by no more than an assumed drift:
 A promise does not keep a voter from voting. Instead, the vote says how long the voter's promises still hold. Until they
 have ended, the new leader commits no entries and serves no reads. Any two quorums share a voter, so the new leader
 hears of every lease.
+
+CRIU restores a process with monotonic clocks that go on from the checkpoint, so only the wall clock shows the pause.
+The leader therefore measures its lease on the wall clock too. That clock can end a lease early, but never prolongs
+one. Promises ignore it, since a step forward would shorten them.
 """
 
 import math
@@ -26,9 +30,13 @@ class LeaderLease:
 
     term: int
     until: float
+    wall_from: float
+    wall_until: float
+    """The lease's beginning and end by the wall clock. An earlier time shows that this clock was set back, or that the
+    process was restored on a machine whose clock is behind. Either could hide a pause."""
 
-    def is_valid(self, now: float) -> bool:
-        return now < self.until
+    def is_valid(self, now: float, wall_time: float) -> bool:
+        return now < self.until and self.wall_from <= wall_time < self.wall_until
 
 
 class Promises:
@@ -76,11 +84,11 @@ class Rounds:
     quorum last responded.
     """
 
-    def __init__(self, leader: int, now: float) -> None:
+    def __init__(self, leader: int, now: float, wall_time: float) -> None:
         self._leader = leader
         self.current = 1
-        self._began: deque[tuple[int, float]] = deque([(1, now)])
-        """(round, time when it began), beginning with the last round that a quorum has acknowledged."""
+        self._began: deque[tuple[int, float, float]] = deque([(1, now, wall_time)])
+        """(round, time when it began, wall time then), from the last round that a quorum has acknowledged."""
         self._acknowledged: dict[int, int] = {}
         self._term_began = now
         self._responded_at: dict[int, float] = {}
@@ -91,9 +99,14 @@ class Rounds:
         """The start time of the round that `acknowledged_by_quorum` has last returned."""
         return self._began[0][1]
 
-    def begin(self, now: float) -> None:
+    @property
+    def oldest_wall_time(self) -> float:
+        """Like `oldest_began_at`, by the wall clock."""
+        return self._began[0][2]
+
+    def begin(self, now: float, wall_time: float) -> None:
         self.current += 1
-        self._began.append((self.current, now))
+        self._began.append((self.current, now, wall_time))
 
     def acknowledge(self, voter: int, round: int, now: float) -> bool:
         """Record that the voter has replied to a request of this round. Returns whether that is its first reply to this
@@ -145,5 +158,5 @@ class Rounds:
         have acknowledged only rounds that are older than `_began`.
         """
         reached = self.acknowledged_by_quorum(voters)
-        round, began = self._began[0]
+        round, began, _ = self._began[0]
         return began if round <= max(reached, 1) else -math.inf

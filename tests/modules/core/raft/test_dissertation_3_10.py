@@ -399,7 +399,7 @@ def test_stalled_leader_transfers_its_leadership() -> None:
     lone = serving()
     lone.oversleep(ELECTION_TIMEOUT + HEARTBEAT)
     lone.raft.step(lone.ack(2, round=lone.leader.rounds.current), lone.now)
-    lone.leader.rounds.begin(lone.now)
+    lone.leader.rounds.begin(lone.now, lone.raft.wall_time)
     lone.raft.step(lone.ack(2), lone.now)
 
     lone.tick()
@@ -413,7 +413,7 @@ def test_stalled_leader_transfers_its_leadership() -> None:
 def test_leader_with_a_short_delay_keeps_its_leadership() -> None:
     lone = serving()
     lone.oversleep(ELECTION_TIMEOUT - 0.01)
-    lone.leader.rounds.begin(lone.now)
+    lone.leader.rounds.begin(lone.now, lone.raft.wall_time)
     lone.raft.step(lone.ack(2), lone.now)
 
     lone.tick()

@@ -50,7 +50,7 @@ def keep_the_lease_of_a_lost_leadership(lone: LoneMember) -> None:
 
 
 def keep_the_lease_of_an_earlier_term(lone: LoneMember) -> None:
-    lone.raft.lease = LeaderLease(lone.term - 1, until=99.0)
+    lone.raft.lease = LeaderLease(lone.term - 1, until=99.0, wall_from=0.0, wall_until=1.0)
 
 
 def take_a_lease_before_the_first_commit(lone: LoneMember) -> None:

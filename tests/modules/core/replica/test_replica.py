@@ -156,7 +156,7 @@ def test_broken_invariant_is_raised() -> None:
 
 def test_broken_invariant_is_raised_before_a_reply_is_sent() -> None:
     lone = LoneReplica()
-    lone.replica.raft.lease = LeaderLease(term=1, until=99.0)
+    lone.replica.raft.lease = LeaderLease(term=1, until=99.0, wall_from=0.0, wall_until=1.0)
 
     with pytest.raises(InvariantBroken, match="only a leader may hold a lease"):
         lone.run_round(lone.append_of_term_2(ORIGIN, [1], commit=1))

@@ -12,9 +12,14 @@ VOTERS = {1, 2, 3, 4, 5}
 
 
 def test_lease_is_valid_until_its_end() -> None:
-    grant = LeaderLease(term=1, until=2.0)
-    assert grant.is_valid(1.999)
-    assert not grant.is_valid(2.0)
+    grant = LeaderLease(term=1, until=2.0, wall_from=100.0, wall_until=101.0)
+    assert grant.is_valid(1.999, 100.0)
+    assert not grant.is_valid(2.0, 100.0)
+
+
+@pytest.mark.parametrize(("wall_time", "is_valid"), [(99.9, False), (100.0, True), (100.9, True), (101.0, False)])
+def test_lease_is_valid_only_while_the_wall_clock_is_within_it(wall_time: float, is_valid: bool) -> None:
+    assert LeaderLease(term=1, until=2.0, wall_from=100.0, wall_until=101.0).is_valid(1.0, wall_time) == is_valid
 
 
 # ---- Promises --------------------------------------------------------------------------------------------------------
@@ -69,15 +74,15 @@ def test_expired_promises_are_forgotten() -> None:
 
 
 def test_quorum_round_begins_with_the_term() -> None:
-    rounds = Rounds(leader=1, now=3.0)
-    rounds.begin(4.0)
+    rounds = Rounds(leader=1, now=3.0, wall_time=0.0)
+    rounds.begin(4.0, wall_time=0.0)
     assert rounds.acknowledged_by_quorum(VOTERS) == 0
     assert rounds.quorum_round_began_at(VOTERS) == 3.0
 
 
 def test_quorum_that_acknowledges_a_round_includes_the_leader() -> None:
-    rounds = Rounds(leader=1, now=0.0)
-    rounds.begin(1.0)
+    rounds = Rounds(leader=1, now=0.0, wall_time=0.0)
+    rounds.begin(1.0, wall_time=0.0)
     rounds.acknowledge(2, 2, now=0.0)
     assert rounds.acknowledged_by_quorum(VOTERS) == 0
     rounds.acknowledge(3, 2, now=0.0)
@@ -86,9 +91,9 @@ def test_quorum_that_acknowledges_a_round_includes_the_leader() -> None:
 
 
 def test_quorum_has_acknowledged_the_earliest_round_of_its_voters() -> None:
-    rounds = Rounds(leader=1, now=0.0)
+    rounds = Rounds(leader=1, now=0.0, wall_time=0.0)
     for now in (1.0, 2.0, 3.0):
-        rounds.begin(now)
+        rounds.begin(now, wall_time=0.0)
     rounds.acknowledge(2, 4, now=0.0)
     rounds.acknowledge(3, 3, now=0.0)
     assert rounds.acknowledged_by_quorum(VOTERS) == 3
@@ -98,8 +103,8 @@ def test_quorum_has_acknowledged_the_earliest_round_of_its_voters() -> None:
 
 
 def test_late_reply_does_not_lower_the_acknowledged_round() -> None:
-    rounds = Rounds(leader=1, now=0.0)
-    rounds.begin(1.0)
+    rounds = Rounds(leader=1, now=0.0, wall_time=0.0)
+    rounds.begin(1.0, wall_time=0.0)
     for voter in (2, 3):
         rounds.acknowledge(voter, 2, now=0.0)
         rounds.acknowledge(voter, 1, now=0.0)
@@ -107,9 +112,9 @@ def test_late_reply_does_not_lower_the_acknowledged_round() -> None:
 
 
 def test_repeated_acknowledgement_is_not_new() -> None:
-    rounds = Rounds(leader=1, now=0.0)
+    rounds = Rounds(leader=1, now=0.0, wall_time=0.0)
     for now in (1.0, 2.0):
-        rounds.begin(now)
+        rounds.begin(now, wall_time=0.0)
     assert rounds.acknowledge(2, 2, now=3.0), "though a later round has begun"
     assert not rounds.acknowledge(2, 2, now=4.0)
     assert not rounds.acknowledge(2, 1, now=5.0)
@@ -118,30 +123,30 @@ def test_repeated_acknowledgement_is_not_new() -> None:
 
 
 def test_round_that_has_not_begun_can_not_be_acknowledged() -> None:
-    rounds = Rounds(leader=1, now=0.0)
+    rounds = Rounds(leader=1, now=0.0, wall_time=0.0)
     assert not rounds.acknowledge(2, 99, now=0.0)
     assert not rounds.acknowledge(3, 99, now=0.0)
     assert rounds.acknowledged_by_quorum(VOTERS) == 0
 
 
 def test_single_member_acknowledges_its_own_rounds() -> None:
-    rounds = Rounds(leader=1, now=0.0)
-    rounds.begin(1.0)
+    rounds = Rounds(leader=1, now=0.0, wall_time=0.0)
+    rounds.begin(1.0, wall_time=0.0)
     assert rounds.acknowledged_by_quorum({1}) == 2
     assert rounds.quorum_round_began_at({1}) == 1.0
 
 
 def test_acknowledgement_of_a_learner_does_not_count() -> None:
-    rounds = Rounds(leader=1, now=0.0)
+    rounds = Rounds(leader=1, now=0.0, wall_time=0.0)
     for learner in (7, 8):
         rounds.acknowledge(learner, 1, now=0.0)
     assert rounds.acknowledged_by_quorum({1, 2, 3}) == 0
 
 
 def test_acknowledged_rounds_are_forgotten() -> None:
-    rounds = Rounds(leader=1, now=0.0)
+    rounds = Rounds(leader=1, now=0.0, wall_time=0.0)
     for now in range(1, 100):
-        rounds.begin(float(now))
+        rounds.begin(float(now), wall_time=0.0)
         rounds.acknowledge(2, rounds.current, now=0.0)
         rounds.acknowledged_by_quorum({1, 2, 3})
     assert len(rounds._began) == 1
