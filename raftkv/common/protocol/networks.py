@@ -14,6 +14,7 @@ _NAMED: Final = {
     "private": "10.0.0.0/8 172.16.0.0/12 192.168.0.0/16 100.64.0.0/10 169.254.0.0/16 fc00::/7 fe80::/10",
     "*": "0.0.0.0/0 ::/0",
 }
+_MAPPED_PREFIX_BITS: Final = 96
 
 
 def parse_networks(text: str) -> list[Network]:
@@ -31,6 +32,9 @@ def _parse_network(word: str) -> Network:
     # In 203.0.113.7/2, a digit is probably missing. Rounding it down would trust a quarter of the internet.
     if int(ip_address(word.partition("/")[0])) != int(network.network_address):
         raise AddressError(f"{word!r} is not the start of its range: write {network}, or the address alone")
+    # `parse_ip` turns a caller's IPv4-mapped address into the IPv4 address, so the range has to follow.
+    if isinstance(network, IPv6Network) and (mapped := network.network_address.ipv4_mapped) is not None:
+        network = IPv4Network((mapped, network.prefixlen - _MAPPED_PREFIX_BITS))
     if network.network_address.is_unspecified and network.num_addresses == 1:
         raise AddressError(f"{word!r} is the address of no caller: write * to trust all addresses")
     return network

@@ -2,6 +2,8 @@
 
 Host names are resolved in the background: a lookup may hang, so no call waits for one. A failed lookup keeps the
 previous result, or an outage of the name server would split the cluster.
+
+Only exact addresses count, also with IPv6: hosting providers share a /64 among their customers.
 """
 
 import socket
@@ -9,11 +11,10 @@ import threading
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import lru_cache
-from ipaddress import ip_network
 from typing import Final
 
 from raftkv.common.protocol.addresses import canonical
-from raftkv.common.protocol.networks import Network, parse_ip
+from raftkv.common.protocol.networks import IpAddress, parse_ip
 from raftkv.common.rpc.sockets import connecting
 from raftkv.common.system import clock
 from raftkv.common.system.threads import new_thread
@@ -42,8 +43,8 @@ class MemberHosts:
         self._membership = membership
         self._status = status
         self._introduced = introduced
-        self._known: frozenset[Network] = frozenset()
-        """The members' networks at the last tick, so that most calls need only one look."""
+        self._known: frozenset[IpAddress] = frozenset()
+        """The members' IP addresses at the last tick, so that most calls need only one look."""
         self._former: frozenset[str] = frozenset()
         """The hosts of all members that this node has known, including the present ones."""
         self._resolved: dict[str, Sequence[str]] = {}
@@ -53,11 +54,11 @@ class MemberHosts:
         self._is_stale = False
 
     def includes(self, host: str) -> bool:
-        network = _network_of(host)
-        return network in self._known or network in self._networks_of(self._present())
+        address = _ip_of(host)
+        return address in self._known or address in self._ips_of(self._present())
 
     def once_included(self, host: str) -> bool:
-        return _network_of(host) in self._networks_of(self._former)
+        return _ip_of(host) in self._ips_of(self._former)
 
     def refresh(self) -> None:
         self._is_stale = True
@@ -70,11 +71,11 @@ class MemberHosts:
     def tick(self) -> None:
         membership = self._membership()
         present = self._present()
-        self._known = self._networks_of(present)
+        self._known = self._ips_of(present)
         self._former |= {*present, *map(_host_of, (*(membership.founders or {}).values(), *membership.former_peers))}
         is_stale, self._is_stale = self._is_stale, False
         for host in self._former:
-            if _network_of(host) is None:
+            if _ip_of(host) is None:
                 self._look_up_if_due(host, _PAUSE_S if is_stale else _INTERVAL_S)
         self._use_own_address()
 
@@ -87,9 +88,9 @@ class MemberHosts:
             addresses += self._introduced
         return [*map(_host_of, addresses)]
 
-    def _networks_of(self, hosts: Iterable[str]) -> frozenset[Network]:
+    def _ips_of(self, hosts: Iterable[str]) -> frozenset[IpAddress]:
         found = (ip for host in hosts for ip in self._resolved.get(host, (host,)))
-        return frozenset(filter(None, map(_network_of, found)))
+        return frozenset(filter(None, map(_ip_of, found)))
 
     def _look_up_if_due(self, name: str, interval: float) -> None:
         now = clock.now()
@@ -120,11 +121,4 @@ def _host_of(address: str) -> str:
     return canonical(address).rpartition(":")[0]
 
 
-@lru_cache(1024)
-def _network_of(host: str) -> Network | None:
-    """Return the addresses that count as one machine's; None for a name. With IPv6 this is the /64, in which a machine
-    chooses temporary addresses (RFC 8981)."""
-    address = parse_ip(host)
-    if address is None:
-        return None
-    return ip_network((address, 64) if address.version == 6 and not address.is_loopback else address, strict=False)
+_ip_of: Final = lru_cache(1024)(parse_ip)

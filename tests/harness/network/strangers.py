@@ -253,17 +253,36 @@ def embedded(directory):
 
 
 def ipv6(directory):
-    """A member's whole /64 is trusted, and nothing beyond it."""
-    with Site(directory, "[2001:db8:0:{}::1]") as site:
-        for id in 1, 2, 3:
-            site.ip(id, f"address add 2001:db8:0:{id}::1 dev eth0 nodad", "route add ::/0 dev eth0")
-        for address in "2001:db8:0:2::99", "2001:db8:0:7::1":
+    """Members whose machines prefer temporary or other addresses reach each other. Their /64 is not trusted."""
+    with Site(directory, "[2001:db8::{}]") as site:
+        for id in 1, 2, 3, 4:
+            settings = "echo 2 > use_tempaddr && echo 0 > accept_dad"
+            run("ip", "netns", "exec", f"n{id}", "sh", "-c", f"cd /proc/sys/net/ipv6/conf/eth0 && {settings}")
+            site.ip(id, f"address add 2001:db8::{id}/64 dev eth0 nodad mngtmpaddr")
+        site.ip(2, "address add 2001:db8::22 dev eth0 nodad", "route add 2001:db8::/112 dev eth0 src 2001:db8::22")
+        for address in "2001:db8::99", "fd00::99":
             run("ip", "address", "add", address, "dev", "switch", "nodad")
-        run("ip", "route", "add", "::/0", "dev", "switch", "src", "2001:db8:0:2::99")
+        run("ip", "route", "add", "::/0", "dev", "switch", "src", "fd00::99")
+        for id in 1, 2, 3, 4:
+            site.ip(id, "route add ::/0 dev eth0")
+
+        def prefers_temporary_address():
+            route = subprocess.check_output(["ip", "-n", "n4", "route", "get", "2001:db8::1"], text=True)
+            return " src 2001:db8:" in route and " src 2001:db8::4 " not in route
+
+        wait_until(prefers_temporary_address, "the machine has a temporary address", SECONDS)
         site.start()
+        client = site.client(SECONDS)
+        client.add_member(4, site.at(4))
+        site.nodes.append(new := Node(site, 4, site.at(4)))
+        new.joins = True
+        new.start()
+        site.wait_voter(client, new)
         site.check_each_can_lead()
-        run("ip", "route", "replace", "::/0", "dev", "switch", "src", "2001:db8:0:7::1")
-        with Client(site.addresses, SECONDS) as client, pytest.raises(NotApplied, match="2001:db8:0:7::1 is not in a"):
+        assert not any("a member's call" in node.log for node in site.nodes)
+
+        run("ip", "route", "replace", "::/0", "dev", "switch", "src", "2001:db8::99")
+        with Client(site.addresses, SECONDS) as client, pytest.raises(NotApplied, match="2001:db8::99 is not in a"):
             client.get("k")
 
 

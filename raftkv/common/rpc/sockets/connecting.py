@@ -14,6 +14,7 @@ import errno
 import os
 import re
 import socket
+import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
@@ -38,6 +39,9 @@ _WHILE_SLOW_S: Final = 0.05
 _LOOKUP_INTERVAL_S: Final = 2.0
 _LOOKUP_BURST: Final = 5
 """A name is looked up once in this interval on average, but this many times in a row after a pause."""
+_IPV6_ADDR_PREFERENCES: Final = 72
+_IPV6_PREFER_SRC_PUBLIC: Final = 2
+"""Linux's numbers for the socket option of RFC 5014 that prefers a stable address to a temporary one."""
 BLOCKED: Final = "this process blocks the connection"
 
 type SocketAddress = tuple[int, int, int, str, tuple[Any, ...]]
@@ -96,14 +100,16 @@ def avoid(address: str, peer: str = "") -> None:
 
 def connect_from(hosts: Iterable[str], applies_to: Callable[[str], bool] = lambda _: True) -> None:
     """Let this process's connections to other machines come from one of these IP addresses, if this machine has it.
-    Otherwise a machine with several addresses chooses by its routes. Names and loopback addresses are ignored.
+    Otherwise a machine with several addresses chooses by its routes, but avoids temporary IPv6 addresses (RFC 8981).
+    Names and loopback addresses are ignored. Without any hosts, the system chooses as it does by default.
     `applies_to` says whether this holds for connections to an IP address, and must not wait."""
     global _sources
-    sources: dict[int, str] = {}
+    sources: dict[int, list[str]] = {}
     for host in map(system_host, hosts):
+        sources.setdefault(socket.AF_INET6, [])  # so that `_source_for` looks for a stable address
         with suppress(ValueError):
             if not (address := ip_address(host)).is_loopback and not address.is_unspecified:
-                sources.setdefault(socket.AF_INET6 if address.version == 6 else socket.AF_INET, host)
+                sources.setdefault(socket.AF_INET6 if address.version == 6 else socket.AF_INET, []).append(host)
     _sources = sources, applies_to
 
 
@@ -114,22 +120,37 @@ def _with_sources(places: list[SocketAddress]) -> list[tuple[SocketAddress, str]
     bound = [
         (place, source)
         for place in places
-        if (source := sources.get(place[0])) and applies_to(place[4][0]) and _must_bind(place, source)
+        if place[0] in sources and applies_to(place[4][0]) and (source := _source_for(place, sources[place[0]]))
     ]
     return [*bound, *((place, "") for place in places)]
 
 
-def _must_bind(place: SocketAddress, source: str) -> bool:
-    """Whether this machine has the address `source`, but would choose another one to reach `place`. Sends nothing."""
-    family, _, _, _, address = place
+def _source_for(place: SocketAddress, listed: list[str]) -> str:
+    """Return the first listed address that this machine has, or else its stable address. Returns an empty text if the
+    system would choose that one anyway to reach `place`. Sends nothing."""
     with suppress(OSError), _reporting_guards():
-        with socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.bind((source, 0))
-        with socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.connect(address)
-            chosen = ip_address(probe.getsockname()[0])
-        return not chosen.is_loopback and chosen != ip_address(source)
+        source = next((each for each in listed if _is_local(place[0], each)), "")
+        source = source or _system_source(place, is_stable=True)
+        chosen = ip_address(_system_source(place))
+        return "" if chosen.is_loopback or chosen == ip_address(source) else source
+    return ""
+
+
+def _is_local(family: int, host: str) -> bool:
+    with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+        probe.bind((host, 0))
+        return True
     return False
+
+
+def _system_source(place: SocketAddress, is_stable: bool = False) -> str:
+    """Return the address from which the system would connect to `place`. Raises OSError."""
+    family, _, _, _, address = place
+    with socket.socket(family, socket.SOCK_DGRAM) as probe:
+        if is_stable and family == socket.AF_INET6 and sys.platform == "linux":
+            probe.setsockopt(socket.IPPROTO_IPV6, _IPV6_ADDR_PREFERENCES, _IPV6_PREFER_SRC_PUBLIC)
+        probe.connect(address)
+        return str(probe.getsockname()[0])
 
 
 def resolves_slowly(address: str) -> bool:
@@ -298,8 +319,8 @@ def _look_up(host: str, port: int, flags: int = 0) -> list[SocketAddress]:
 
 
 _names = _Names()
-_sources: tuple[dict[int, str], Callable[[str], bool]] = {}, bool
-"""Address family -> the IP address to connect from; and to which addresses this applies (`connect_from`)."""
+_sources: tuple[dict[int, list[str]], Callable[[str], bool]] = {}, bool
+"""Address family -> the IP addresses to connect from; and to which addresses this applies (`connect_from`)."""
 _connections: Final = WeakSet[socket.socket]()
 
 

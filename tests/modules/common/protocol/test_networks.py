@@ -23,6 +23,11 @@ def test_list_replaces_the_default():
     assert found == ["[::1]", "192.0.2.1", "[2001:db8::1]", "[::ffff:192.0.2.1]"]
 
 
+@pytest.mark.parametrize("setting", ["::ffff:192.0.2.1", "::ffff:c000:201", "::ffff:192.0.2.0/120"])
+def test_ipv4_mapped_entry_stands_for_the_ipv4_addresses(setting):
+    assert trusted(setting, f"{PUBLIC} 192.0.3.1") == ["192.0.2.1", "[::ffff:192.0.2.1]"]
+
+
 def test_star_has_all_addresses():
     assert trusted("*", PUBLIC) == PUBLIC.split()
 
@@ -32,6 +37,7 @@ def test_star_has_all_addresses():
     [
         ("kv.example.com", "is not an IP address, a range such as 203.0.113.0/24, or one of loopback, private, *"),
         ("0.0.0.0", "is the address of no caller: write * to trust all addresses"),
+        ("::ffff:0.0.0.0", "is the address of no caller"),
         ("::", "is the address of no caller"),
         ("10.0.0.0/33", "is not an IP address"),
         ("10.0.0.1:2379", "is not an IP address"),
