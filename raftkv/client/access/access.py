@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from raftkv.client.access.layout import revocation_list_for
 from raftkv.client.access.login import Login
 from raftkv.client.access.relay import open_route
 from raftkv.client.access.renewal import Renewal
@@ -160,7 +161,9 @@ def make_access(
     if isinstance(password, os.PathLike):
         password = _reusable_password(Path(password).absolute())
     given = {"ca": files[0], "cert": files[1], "key": files[2], "user": user, "password": password}
-    connector = _make_tls(inherited, *files) if has_tls else None
+    # grpcio does not show the server's certificate.
+    crl = revocation_list_for(files[0], files[1]) if chosen == BUILTIN else None
+    connector = _make_tls(inherited, crl, *files) if has_tls else None
     login = _checked_login(user, password)
     arguments = {**given, "tls": has_tls, "transport": chosen}
     lacks_common_name = connector is not None and connector.lacks_common_name
@@ -180,13 +183,16 @@ def _checked_path(name: str, path: FilePath | None) -> Path | None:
     return Path(path).absolute()  # the file is read again later, when the program may be in another directory
 
 
-def _make_tls(inherited: ClientTls | None, ca: Path | None, cert: Path | None, key: Path | None) -> ClientTls:
+def _make_tls(
+    inherited: ClientTls | None, crl: Path | None, ca: Path | None, cert: Path | None, key: Path | None
+) -> ClientTls:
     waited_s = 0.0
     while True:
         try:
-            return ClientTls(ca, cert, key, inherited=inherited)
+            return ClientTls(ca, cert, key, inherited=inherited, crl=crl)
         except (OSError, ValueError) as error:
-            may_be_copied = isinstance(error, HalfCopied) and any(map(_has_just_changed, filter(None, (ca, cert, key))))
+            files = ca, cert, key, crl if crl and os.path.exists(crl) else None
+            may_be_copied = isinstance(error, HalfCopied) and any(map(_has_just_changed, filter(None, files)))
             if not may_be_copied or waited_s >= _COPY_S:
                 raise WrongValue(str(error)) from None
         time.sleep(_COPY_PAUSE_S)

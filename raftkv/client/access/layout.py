@@ -44,6 +44,21 @@ def tls_files_of(profile: Path) -> TlsFiles:
     return TlsFiles(profile / PROFILE_CA, profile / PROFILE_CERT, profile / PROFILE_KEY)
 
 
+def revocation_list_for(ca: Path | None, cert: Path | None) -> Path | None:
+    """Return the place of the revocation list in the profile that has this CA file or this certificate; None if neither
+    is in a profile.
+
+    The list is found by these files, since they are all that a pickled client, or the program that a command runs,
+    knows of the profile.
+    """
+    for file in filter(None, (ca, cert)):
+        folder = file.parent
+        files = tls_files_of(folder)
+        if file in files and (os.path.lexists(files.cert) or os.path.lexists(folder / PROFILE_ADDRESSES)):
+            return folder / CLIENT_CRL
+    return None
+
+
 def member_holder(id: int) -> str:
     """Return the name in a member's certificates. It has a dot, which no application's name has, so these certificates
     log in as no user."""

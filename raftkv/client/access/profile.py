@@ -1,7 +1,7 @@
 """Decides which cluster a client uses, and with which TLS files: by its arguments, a profile and the environment.
 
-A profile is a folder with the files `addresses`, `ca.pem`, `client.pem` and `client.key`. A folder with
-cert-manager's `ca.crt`, `tls.crt` and `tls.key` is one too, and may lack the addresses.
+A profile is a folder with the files `addresses`, `ca.pem`, `client.pem` and `client.key`, and optionally `crl.pem`. A
+folder with cert-manager's `ca.crt`, `tls.crt` and `tls.key` is one too, and may lack the addresses.
 """
 
 import os

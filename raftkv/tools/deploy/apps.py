@@ -137,6 +137,7 @@ def _add_with_profile(arguments: argparse.Namespace, root: Administrator, admin:
     sizes = _add_to_cluster(arguments, root, cluster)
     write_description(admin, cluster)
     issuer.write_profile(profile_leaf(folder, name), cluster.client_addresses)
+    issuer.copy_revocation_list(folder)
     write_description(admin, with_inventory(admin, cluster))
     _warn(exposed_keys(admin))
     return settings_for(name, folder, *sizes)

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from raftkv.client.access.layout import (
     BACKUP_PROFILE,
+    CLIENT_CRL,
     DESCRIPTION,
     KUBERNETES,
     PROFILE_CA,
@@ -44,7 +45,8 @@ def other_profiles(view: ExaminedCluster) -> list[Path]:
 def why_locked_out(profile: Path, member: Certificates.InUse) -> str:
     """Why a client with this profile could not connect, apart from dates and host names; empty if it could."""
     try:
-        chain = ClientTls(profile / PROFILE_CA, profile / PROFILE_CERT, profile / PROFILE_KEY).chain
+        files = profile / PROFILE_CA, profile / PROFILE_CERT, profile / PROFILE_KEY
+        chain = ClientTls(*files, crl=profile / CLIENT_CRL).chain
         cas = parse_pem(read_limited(profile / PROFILE_CA))
     except (OSError, ValueError) as error:
         return str(error)

@@ -34,18 +34,22 @@ class ClientTls:
         key: Path | None = None,
         server_name: str = "",
         inherited: ClientTls | None = None,
+        crl: Path | None = None,
     ) -> None:
         """`ca` has the CAs that the client trusts; by default, they are those of the system, or those that
         SSL_CERT_FILE and SSL_CERT_DIR name. `cert` is the certificate that the client presents; without `key`, the same
         file has its key. `server_name`: the name that the servers' certificates must have, if that is not the host name
-        in their address. `inherited` is as for `Reloading`. Raises TlsError."""
+        in their address. `inherited` is as for `Reloading`. `crl` is the place of a revocation list for the servers'
+        certificates, which need not exist, and counts only with `ca`. Raises TlsError."""
         self._ca_certs = None if ca is None else PemFile("ca", Path(ca))
         self._pair = None if cert is None else Pair(PemFile("cert", Path(cert)), PemFile("key", Path(key or cert)))
         self._server_name = server_name
         files = [*(self._pair or ()), *([self._ca_certs] if self._ca_certs else ())]
         earlier = None if inherited is None else inherited._reloading
         self._reloading: Reloading[ssl.SSLContext] = Reloading(self._create, files, inherited=earlier)
-        self._trust = Trust(self._reloading, self._ca_certs, None, lambda level, line: None)
+        revoked = None if crl is None else PemFile("profile", crl, is_optional=True)
+        trust = None if inherited is None else inherited._trust
+        self._trust: Trust = Trust(self._reloading, self._ca_certs, revoked, lambda level, line: None, trust)
 
     @property
     def chain(self) -> tuple[Fields, ...]:
@@ -60,10 +64,10 @@ class ClientTls:
     @property
     def refusal(self) -> str:
         """Why the newer TLS files are not used; empty if there are no such files."""
-        return self._reloading.refusal
+        return self._reloading.refusal or self._trust.revoked.refusal
 
     def refresh(self) -> None:
-        """Read the files again if they have changed, and end the connections to servers of a dropped CA."""
+        """Read the files again if they have changed, and end the connections to servers that are no longer trusted."""
         self._trust.refresh()
 
     @property

@@ -1,4 +1,4 @@
-"""Reads the few fields of a certificate that `ssl` does not tell (RFC 5280, 4.1).
+"""Reads the few fields of a certificate or a revocation list that `ssl` does not tell (RFC 5280, 4.1 and 5.1).
 
 The package `cryptography` would add 30 ms to the start of each client, and refuses some certificates that OpenSSL
 accepts. Nothing is verified here.
@@ -12,8 +12,14 @@ from typing import Final, NamedTuple
 
 _BLOCK: Final = re.compile(rb"-----BEGIN (?:TRUSTED |X509 )?CERTIFICATE-----([^-]*)-----END")
 _COMMENT: Final = re.compile(rb"^[ \t]*#.*", re.MULTILINE)
+_INTEGER: Final = 0x02
+_BIT_STRING: Final = 0x03
+_SEQUENCE: Final = 0x30
+_TIMES: Final = 0x17, 0x18
 _VERSION: Final = 0xA0
 _EXTENSIONS: Final = 0xA3
+_MAX_HEAD_BYTES: Final = 10
+"""The most bytes of an element's tag and length."""
 _EXTENDED_KEY_USAGE: Final = bytes.fromhex("551d25")
 """The object identifier 2.5.29.37."""
 _COMMON_NAME: Final = bytes.fromhex("0603550403")
@@ -82,6 +88,32 @@ def is_for_servers(certificate: Fields) -> bool:
     except ValueError, IndexError:
         return False
     return True
+
+
+def revoked_serials(data: bytes) -> list[int]:
+    """Return the serial numbers in a revocation list. Raises ValueError or IndexError if it is damaged, or no list."""
+    [(_, whole)] = _elements(data)
+    (_, signed), _, (signature_tag, _) = _elements(whole)
+    fields = _elements(signed)
+    _, _, (issued_tag, _), *optional = fields[fields[0][0] == _INTEGER :]  # the version is optional too
+    entries = [_elements(entry) for tag, each in optional if tag == _SEQUENCE for _, entry in _elements(each)]
+    is_list = signature_tag == _BIT_STRING and issued_tag in _TIMES
+    if not is_list or any(entry[0][0] != _INTEGER or entry[1][0] not in _TIMES for entry in entries):
+        raise ValueError("not a revocation list")
+    return [int.from_bytes(entry[0][1], "big", signed=True) for entry in entries]
+
+
+def _elements(data: bytes) -> list[tuple[int, bytes]]:
+    """Return the tag and the contents of each element. Raises ValueError or IndexError if the last is incomplete."""
+    elements = []
+    at = 0
+    while at < len(data):
+        start, end = _bounds(data[at : at + _MAX_HEAD_BYTES])
+        if at + end > len(data):
+            raise ValueError("an incomplete element")
+        elements.append((data[at], data[at + start : at + end]))
+        at += end
+    return elements
 
 
 def _signed_part(data: bytes) -> bytes:

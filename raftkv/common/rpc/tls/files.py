@@ -43,6 +43,8 @@ class PemFile(NamedTuple):
     name: str
     """The setting or argument that names the file."""
     path: Path
+    is_optional: bool = False
+    """Whether the file may be missing, as a profile's revocation list may."""
 
 
 class Pair(NamedTuple):
@@ -223,8 +225,8 @@ class Reloading[T]:
         return Pem(*(contents[file] if file else None for file in files))
 
     def _read(self) -> tuple[dict[PemFile, bytes], dict[PemFile, tuple[Fields, ...]]]:
-        """Return the contents of each file, and the certificates in it."""
-        contents = {file: read(file) for file in self._files}
+        """Return the contents of each file that is not optional, and the certificates in it."""
+        contents = {file: read(file) for file in self._files if not file.is_optional}
         return contents, {file: parse_pem(data) for file, data in contents.items()}
 
     def _stamp(self) -> list[tuple[int, ...]]:

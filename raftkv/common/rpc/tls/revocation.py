@@ -4,28 +4,46 @@ As in etcd, a list is only a set of serial numbers. OpenSSL's own check would re
 expired, and those of each CA that has no list.
 """
 
-__lazy_modules__ = ["cryptography"]
-
+import os
 import re
+from binascii import a2b_base64
 from typing import Final
 
-from cryptography import x509
-
-from raftkv.common.rpc.tls.files import PemFile, read, wrong
+from raftkv.common.rpc.tls.der import revoked_serials
+from raftkv.common.rpc.tls.files import HalfCopied, PemFile, TlsError, read, wrong
 
 REVOKED: Final = "the certificate is revoked"
+_BEGIN: Final = b"-----BEGIN X509 CRL-----"
 
 
-def read_revoked(file: PemFile | None) -> frozenset[int]:
+class RevocationReader:
+    """Reads a list again and again. If an optional list disappears, as while its folder is replaced, the serial numbers
+    that it had stay revoked."""
+
+    def __init__(self, file: PemFile | None, known: frozenset[int]) -> None:
+        self._file = file
+        self._known = known
+
+    def read(self) -> frozenset[int]:
+        """Raises TlsError."""
+        if (file := self._file) is not None:
+            try:
+                self._known = read_revoked(file)
+            except TlsError:
+                if not file.is_optional or os.path.exists(file.path):
+                    raise
+        return self._known
+
+
+def read_revoked(file: PemFile) -> frozenset[int]:
     """The serial numbers in all lists of the file. Raises TlsError."""
-    if file is None:
-        return frozenset()
     data = read(file)
     try:
-        blocks = re.findall(rb"-----BEGIN X509 CRL-----.*?-----END X509 CRL-----", data, re.DOTALL)
-        if len(blocks) != data.count(b"-----BEGIN X509 CRL-----"):
+        blocks = re.findall(_BEGIN + rb"([^-]*)-----END X509 CRL-----", data)
+        if len(blocks) != data.count(_BEGIN):
             raise ValueError("the last list is incomplete")
-        lists = [*map(x509.load_pem_x509_crl, blocks)] or [x509.load_der_x509_crl(data)]
-        return frozenset(entry.serial_number for each in lists for entry in each)
-    except ValueError, x509.InvalidVersion:
-        raise wrong(file, "has no complete revocation list in PEM or DER format; name another file") from None
+        lists = [*map(a2b_base64, blocks)] or [data]
+        return frozenset(serial for each in lists for serial in revoked_serials(each))
+    except ValueError, IndexError:
+        fix = "copy it again, or let `raftkv setup DIR` rewrite it" if file.is_optional else "name another file"
+        raise wrong(file, f"has no complete revocation list in PEM or DER format; {fix}", HalfCopied) from None

@@ -20,7 +20,7 @@ from cryptography import exceptions, x509
 
 from raftkv.common.rpc.tls.der import Fields, parse_pem
 from raftkv.common.rpc.tls.files import Note, PemFile, Reloading
-from raftkv.common.rpc.tls.revocation import REVOKED, read_revoked
+from raftkv.common.rpc.tls.revocation import REVOKED, RevocationReader
 from raftkv.common.rpc.tls.secure_socket import SecureSocket
 
 EXPIRED: Final = "the certificate has expired"
@@ -54,13 +54,22 @@ class Trust:
     """Tracks the open connections with their peers' certificates. Safe from any thread, since single operations on a
     dict are atomic."""
 
-    def __init__(self, contexts: Reloading[Any], ca_certs: PemFile | None, crl: PemFile | None, note: Note) -> None:
-        """`ca_certs` is one of the files of `contexts`. Raises TlsError."""
+    def __init__(
+        self,
+        contexts: Reloading[Any],
+        ca_certs: PemFile | None,
+        crl: PemFile | None,
+        note: Note,
+        inherited: Trust | None = None,
+    ) -> None:
+        """`ca_certs` is one of the files of `contexts`. `inherited` is as for `Reloading`. Raises TlsError."""
         self._contexts = contexts
         self.ca_certs = ca_certs
         self.crl = crl
         self._note = note
-        self.revoked = Reloading(lambda: read_revoked(crl), [crl] if crl else [], note)
+        earlier = None if inherited is None else inherited.revoked
+        reader = RevocationReader(crl, frozenset() if earlier is None else earlier.current)
+        self.revoked: Reloading[frozenset[int]] = Reloading(reader.read, [crl] if crl else [], note, inherited=earlier)
         self._open: dict[weakref.ref[Severable], Peer] = {}
         self._unidentified: dict[weakref.ref[Severable], None] = {}
         self._enforced = self.cas, self.revoked.current

@@ -13,7 +13,7 @@ from typing import Final
 
 from cryptography import x509
 
-from raftkv.client.access.layout import PROFILE_CA, PROFILE_CERT, ca_name
+from raftkv.client.access.layout import CLIENT_CRL, PROFILE_CA, PROFILE_CERT, ca_name
 from raftkv.tools.certificates import (
     CertifiedKey,
     PrivateKey,
@@ -141,6 +141,12 @@ class Issuer:
         write_file(path, as_pem(*self._trusted(CLIENT_CA), *(each for each in found if each not in known)))
         self.certify(leaf)
         write_addresses(leaf.path.parent, addresses)
+
+    def copy_revocation_list(self, profile: Path) -> None:
+        """Give a profile the list that has the machines' revoked server certificates. A folder of 1.3.0 has none until
+        `write_revocation_lists` has run."""
+        if (path := self._admin / CLIENT_CRL).exists():
+            write_file(profile / CLIENT_CRL, read_file(path))
 
     def certify(self, leaf: Leaf) -> None:
         """Write the certificate, unless the existing one matches the description."""

@@ -74,6 +74,8 @@ def write_folder(
     for folder in app_folders(directory, cluster):
         issuer.write_profile(profile_leaf(folder, folder.name), cluster.client_addresses)
     issuer.write_revocation_lists()
+    for folder in app_folders(directory, cluster):
+        issuer.copy_revocation_list(folder)
     for node in node_leaves(directory, cluster):
         _write_node(admin, cluster, issuer, node)
     notes = texts.write() + [
@@ -105,6 +107,7 @@ def _write_node(admin: Path, cluster: Description, issuer: Issuer, node: NodeLea
     issuer.certify(node.server)
     issuer.certify(node.peer)
     issuer.write_profile(node.backup, cluster.client_addresses)
+    issuer.copy_revocation_list(node.backup.path.parent)
     if cluster.form == "kubernetes":
         write_file(node.folder / "secrets.yaml", kubernetes.secrets(cluster, node.folder).encode(), SECRET)
     elif issuer.dropped:

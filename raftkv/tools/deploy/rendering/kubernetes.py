@@ -16,6 +16,7 @@ import yaml
 from raftkv.client.access.layout import (
     ADMIN,
     BACKUP_PROFILE,
+    CLIENT_CRL,
     KUBERNETES,
     PROFILE_ADDRESSES,
     PROFILE_CA,
@@ -108,7 +109,7 @@ def _job_script(cluster: Description, command: str) -> str:
 
 def secrets(cluster: Description, folder: Path) -> str:
     """Return the manifest of the Secrets with this folder's certificates and keys. Raises Failed."""
-    profile = PROFILE_CA, PROFILE_CERT, PROFILE_KEY, PROFILE_ADDRESSES
+    profile = PROFILE_CA, PROFILE_CERT, PROFILE_KEY, PROFILE_ADDRESSES, CLIENT_CRL
     parts = [
         _secret(_NODE_SECRET, folder, TLS_FILES.values()),
         _secret(_BACKUP_SECRET, folder / BACKUP_PROFILE, profile),

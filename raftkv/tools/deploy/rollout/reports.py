@@ -21,7 +21,7 @@ Files = Mapping[str, bytes]
 Facts = Mapping[str, str]
 INSTALLED_FILES: Final = (
     *SETTINGS,
-    *("ca.pem", "peer-ca.pem", "dropped-cas.pem", "crl.pem", "peer-crl.pem", "backup/ca.pem"),
+    *("ca.pem", "peer-ca.pem", "dropped-cas.pem", "crl.pem", "peer-crl.pem", "backup/ca.pem", "backup/crl.pem"),
     *(f"{name}.{kind}" for name in ("server", "peer", "backup/client") for kind in ("pem", "key")),
     *("raftkv-machine", "ask_cluster.py"),
 )

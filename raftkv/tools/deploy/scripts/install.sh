@@ -116,7 +116,7 @@ needs_restart=false timeout=${RAFTKV_MACHINE_TIMEOUT-$timeout}
 # node.env follows the files that it names.
 files="ca.pem peer-ca.pem backup/ca.pem server.key server.pem peer.key peer.pem backup/client.key backup/client.pem
     backup/addresses backup.env node.env $services ask_cluster.py raftkv-machine"
-for file in crl.pem peer-crl.pem dropped-cas.pem; do
+for file in crl.pem peer-crl.pem backup/crl.pem dropped-cas.pem; do
     [ ! -e "$here/$file" ] || files="$file $files"
 done
 for file in $files; do
@@ -143,7 +143,9 @@ fi
 keep_former_settings
 if $needs_restart && ! is_copy_only; then save_running_settings; fi
 put_files
-[ -e "$here/dropped-cas.pem" ] || rm -f "$target/dropped-cas.pem"
+for file in backup/crl.pem dropped-cas.pem; do
+    [ -e "$here/$file" ] || rm -f "$target/$file"
+done
 # `raftkv apply` sets this if it is going to restart the node.
 if [ -n "${RAFTKV_MACHINE_RESTARTS-}" ]; then
     enable_services

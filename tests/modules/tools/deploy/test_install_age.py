@@ -37,7 +37,7 @@ def revoking(*serials, ca=CA):
 
 @pytest.fixture
 def install(tmp_path):
-    """Installs a copy of one folder, with some other files. Returns the error."""
+    """Installs a copy of one folder, with some other files; None stands for a missing one. Returns the error."""
     set_up(tmp_path / "cluster", "kv-0")
     machine = FakeMachine(tmp_path / "machine")
 
@@ -45,7 +45,10 @@ def install(tmp_path):
         shutil.rmtree(copy := tmp_path / "copy", ignore_errors=True)
         shutil.copytree(tmp_path / "cluster/kv-0", copy)
         for name, content in files.items():
-            (copy / name).write_bytes(content)
+            if content is None:
+                (copy / name).unlink()
+            else:
+                (copy / name).write_bytes(content)
         before, done = contents(machine.root), machine.install(copy, *options)
         assert done.returncode == done.stderr.count("\n")
         if done.returncode:
@@ -80,6 +83,12 @@ def test_revocation_stays_until_its_ca_is_dropped(name, install):
     assert "lacks a revocation" in install({name: first + revoking(2**158 + 1, 7)}), "both copies have changed"
     assert install({name: revoking(*range(1, 50), 2**158)}) == ""
     assert install({name: first, "dropped-cas.pem": CA.certificate_pem()}) == ""
+
+
+def test_backup_profile_has_a_revocation_list_if_the_folder_has_one(install, tmp_path):
+    installed = tmp_path / "machine/etc/raftkv/backup/crl.pem"
+    assert (install({}), installed.exists()) == ("", True)
+    assert (install({"backup/crl.pem": None}), installed.exists()) == ("", False)
 
 
 def test_machine_may_skip_the_steps_to_a_new_ca_but_not_go_back(install):

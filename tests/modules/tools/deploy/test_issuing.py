@@ -164,8 +164,8 @@ def test_revocation_lists_all_earlier_certificates_for_good(form):
         [crl], ca = read_revocation_lists(folder / "crl.pem"), certificate(folder / "ca.pem")
         assert (crl.is_signature_valid(ca.public_key()), crl.next_update_utc) == (True, ca.not_valid_after_utc)
     if form == "kubernetes":
-        secret = next(yaml.safe_load_all((folder / "secrets.yaml").read_text()))
-        assert b64decode(secret["data"]["crl.pem"]) == (folder / "crl.pem").read_bytes()
+        for secret in yaml.safe_load_all((folder / "secrets.yaml").read_text()):
+            assert b64decode(secret["data"]["crl.pem"]) == (folder / "crl.pem").read_bytes()
 
 
 def test_administrator_and_a_deleted_application_can_be_revoked():
@@ -186,6 +186,24 @@ def test_machine_is_not_revoked_while_no_member_responds():
     set_up(DIR, "--remove", "kv-1", "--force")
     assert listed(DIR / "kv-0/crl.pem") == serials(DIR / "kv-1/server.pem", DIR / "kv-1/backup/client.pem")
     assert listed(DIR / "kv-0/peer-crl.pem") == serials(DIR / "kv-1/peer.pem")
+
+
+def test_profiles_get_the_revocations_of_a_removed_machine():
+    set_up_with_app()
+    assert f"copy them to their applications: {SHOP}" in set_up(DIR, "--remove", "kv-1", "--force")
+    for profile in ADMIN, SHOP, DIR / "kv-0/backup":
+        assert serials(DIR / "kv-1/server.pem") < listed(profile / "crl.pem")
+
+
+def test_setup_rewrites_damaged_lists_of_profiles():
+    set_up_with_app()
+    set_up(DIR, "--remove", "kv-1", "--force")
+    profiles = ADMIN, SHOP, DIR / "kv-0/backup"
+    for profile in profiles:
+        (profile / "crl.pem").write_text("damaged")
+    set_up(DIR)
+    for profile in profiles:
+        assert serials(DIR / "kv-1/server.pem") < listed(profile / "crl.pem")
 
 
 @pytest.mark.parametrize("change", ["--add kv-1", "--move kv-2 kv-1"])

@@ -121,6 +121,8 @@ def test_application_and_removed_machine_are_revoked_without_a_restart(cluster):
         assert is_served(removed.folder / "backup")
         cluster.remove_machine(removed)
         wait_until(lambda: not is_served(leaked) and not is_served(removed.folder / "backup"), "both are refused")
+    cluster.raftkv("app", "add", "later", "--quota", "1MiB", "--profile", cluster.admin)
+    assert (cluster.profile("later") / "crl.pem").read_bytes() == (cluster.admin / "crl.pem").read_bytes()
     change(cluster, "--replace-cas", "now")
     cluster.install()
     wait_until(lambda: is_served(cluster.profile("shop")), "the cluster serves with the new CAs")
