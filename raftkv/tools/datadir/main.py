@@ -47,6 +47,7 @@ from raftkv.tools.datadir.restore import (
     bumped,
     check_cluster_id,
     check_directory,
+    fingerprint_of,
     make_directory,
     memory_warning,
     new_cluster_id,
@@ -286,7 +287,7 @@ def _make_member(
         def write(cluster_id: bytes | None, default_bump: int) -> _NewCluster:
             bump = default_bump if arguments.bump_revision is None else arguments.bump_revision
             # All members need the same bump. It is part of the checksum in the cluster's id, so another is refused.
-            fingerprint = found.fingerprint + (b"+%d " % bump if bump else b"")
+            fingerprint = fingerprint_of(found, bump)
             state = bumped(found.state, bump)
             cluster_id = cluster_id or new_cluster_id(fingerprint, members, state.cluster_id, lineage.is_copy)
             check_cluster_id(cluster_id, fingerprint, members)

@@ -2,7 +2,8 @@
 
 In each case, the new directory gets the state as its snapshot, and an empty log. The cluster is a *new* one with an id
 of its own, so that its members can't connect to those of the old one. Client sessions are not copied: clients of the
-old cluster know its id and refuse any other.
+old cluster know its id and refuse any other. The key that signs tokens is replaced too, so that neither cluster accepts
+the other's tokens or proofs of membership.
 
 The files are written to a subdirectory of the named directory, and then moved up one by one, the file `identity` last.
 (The named directory can't be replaced, since it may be a mount point.) No node starts in a directory that has this
@@ -15,6 +16,7 @@ the checksum. The id can't be a hash alone: a second restore of the same file wo
 over from the first would be taken for one of the second.
 """
 
+import hmac
 import os
 import time
 from collections.abc import Iterator, Mapping, Sequence
@@ -31,6 +33,7 @@ from raftkv.core.raft.configuration import Configurations, encode_configuration
 from raftkv.core.raft.log import configuration_of
 from raftkv.core.raft.types import NO_MEMBERS, ORIGIN, Configuration, HardState, LogPosition
 from raftkv.core.replica.saving import MOST_COUNTED_PER_BYTE, counted_size
+from raftkv.core.state.auth.auth import Auth
 from raftkv.core.state.history import History
 from raftkv.core.state.machine import FrozenState, StateMachine
 from raftkv.core.state.snapshot_format import check, decode, encode, meta_of
@@ -362,14 +365,24 @@ def bumped(state: FrozenState, bump: int) -> FrozenState:
 # ---- the new cluster's id --------------------------------------------------------------------------------------------
 
 
+def fingerprint_of(backup: Backup, bump: int) -> bytes:
+    """Identify the state that the members of a restored cluster begin with.
+
+    It has to cover every change that a restore makes to the backup. A release that would write another state, as 2.0.0
+    does by keeping the key for tokens, then refuses the cluster's id, and the members can't diverge.
+    """
+    of_bump = b"+%d " % bump if bump else b""
+    of_key = b"new token key " if backup.state.auth.token_key else b""
+    return backup.fingerprint + of_bump + of_key
+
+
 def new_cluster_id(
     fingerprint: bytes, members: Mapping[int, str], former_id: bytes = b"", is_copy: bool = False
 ) -> bytes:
     """Return a new id for a cluster of these members.
 
-    `fingerprint` identifies the state that the members begin with. It consists of the backup's fingerprint and the
-    bump of the revision, and is empty if there is no backup. `former_id` is the id of the cluster whose data the
-    members get, if it is known.
+    `fingerprint` is the result of `fingerprint_of`, or empty if there is no backup. `former_id` is the id of the
+    cluster whose data the members get, if it is known.
     """
     contents = _contents(fingerprint, members)
     return successor_id(former_id, os.urandom(16), int(time.time()), contents, is_copy)
@@ -381,8 +394,8 @@ def check_cluster_id(cluster_id: bytes, fingerprint: bytes, members: Mapping[int
     if not is_made_for(cluster_id, contents):
         raise Failed(
             f"the cluster id {cluster_id.hex()} was made for another backup or for another list of members; "
-            "all members of a cluster are restored from copies of the same file, with the same addresses and the same "
-            "--bump-revision"
+            "all members of a cluster are restored by the same release from copies of the same file, with the same "
+            "addresses and the same --bump-revision"
         )
 
 
@@ -421,15 +434,19 @@ def make_directory(
     cluster_id: bytes,
     lineage: Lineage = _NO_LINEAGE,
     progress: Progress = lambda step, done, total: None,
+    has_own_key: bool = False,
 ) -> None:
-    """Create the data directory of a member of a new cluster that begins with `state`. Raises Failed."""
+    """Create the data directory of a member of a new cluster that begins with `state`. Raises Failed.
+
+    `has_own_key` says that the state's key for tokens was made for this cluster id, and need not be replaced.
+    """
     directory = os.path.abspath(directory)
     check_directory(directory)
     unfinished = os.path.join(directory, UNFINISHED)
     with _advising("empty the directory, then run this command again"), disk_errors(directory):
         make_directories(OS_DISK, directory)
         with closing(OS_DISK.open_directory(directory)) as disk:
-            write_member(unfinished, state, term, member_id, members, cluster_id, lineage, progress)
+            write_member(unfinished, state, term, member_id, members, cluster_id, lineage, progress, has_own_key)
             is_still_empty = without_system_files(disk.names(directory)) == [UNFINISHED]
             if has_moved(OS_DISK, directory, disk) or not is_still_empty:
                 raise Failed(f"{moved(directory).problem}; look at what is there now, and name an empty directory")
@@ -450,6 +467,7 @@ def write_member(
     cluster_id: bytes,
     lineage: Lineage,
     progress: Progress,
+    has_own_key: bool = False,
 ) -> None:
     """Write a member's files, like `make_directory`, to a temporary folder in which no node starts.
 
@@ -459,7 +477,8 @@ def write_member(
     settings = replace(state.settings, cluster_id=cluster_id)
     # Renew all leases, since the old cluster may have acknowledged renewals that this state lacks.
     leases = {id: replace(lease, renewed_ms=state.time_ms) for id, lease in state.leases.items()}
-    state = replace(state, profiles={}, schemes={}, ancestors=lineage.ancestors)
+    auth = state.auth if has_own_key else _with_new_key(state.auth, cluster_id)
+    state = replace(state, profiles={}, schemes={}, ancestors=lineage.ancestors, auth=auth)
     state = replace(state, cluster_id=cluster_id, settings=settings, sessions=[], leases=leases)
     meta = meta_of(state, encode_configuration(Configuration(frozenset(members), addresses=members)))
     with closing(Storage(folder, member_id=member_id, members=members)) as storage:
@@ -471,3 +490,10 @@ def write_member(
         writer.finish()
         storage.install_snapshot(meta, writer)
         storage.change_identity(lineage.recorded_in(replace(storage.identity, cluster_id=cluster_id)))
+
+
+def _with_new_key(auth: Auth, cluster_id: bytes) -> Auth:
+    """Derive the new cluster's key for tokens. All members get the same one, and it does not reveal the old key."""
+    if not auth.token_key:
+        return auth
+    return replace(auth, token_key=hmac.digest(auth.token_key, b"new cluster" + cluster_id, "sha256"))

@@ -37,7 +37,8 @@ def import_restored(directory: MemberDirectory, flags: Flags, own_address: str) 
     listed = ",".join(f"{name}={url}" for name, urls in restored.peer_urls.items() for url in urls)
     cluster = initial_cluster(restored.name, listed, "")
     lineage = Lineage()
-    if cluster.others and not flags.is_set("force-new-cluster"):
+    has_peers = bool(cluster.others) and not flags.is_set("force-new-cluster")
+    if has_peers:
         members = dict(enumerate(cluster.addresses, 1))
         # The members can't agree on a random id before they start. As in etcd, a new token makes another cluster.
         cluster_id = blake2b(restored.fingerprint, digest_size=16, person=b"cluster id").digest()
@@ -51,8 +52,13 @@ def import_restored(directory: MemberDirectory, flags: Flags, own_address: str) 
             lineage = lineage.descending_from(*replaces.ancestors, replaces.cluster_id)
     backup = read_backup(str(directory.database), lambda step, done, total: None, restored.fingerprint)
     state = backup.state
+    term = state.applied_term
+    # With peers, the key for tokens comes from the same fingerprint as the id, so no cluster with another id has it.
+    # It must not change: each member imports its files by itself, possibly with another release.
     replaced = directory.replace(
-        lambda path: make_directory(path, state, state.applied_term, cluster.own_id, members, cluster_id, lineage)
+        lambda path: make_directory(
+            path, state, term, cluster.own_id, members, cluster_id, lineage, has_own_key=has_peers
+        )
     )
     return [
         f"has imported etcdutl's restore at revision {to_etcd(state.revision)}; "

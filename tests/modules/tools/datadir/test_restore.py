@@ -201,7 +201,8 @@ def test_restored_cluster_has_the_users(admin: Admin, driver: Driver, tmp_path: 
     driver.machine.auth = auth
     (tmp_path / "backup").write_bytes(b"".join(encode(driver.machine.freeze(), b"")))
     admin.done("restore", "backup", "1", *ADDRESSES)
-    assert opened("data/node-1", 1, NEW_MEMBERS)[1].auth == auth
+    restored = opened("data/node-1", 1, NEW_MEMBERS)[1].auth
+    assert restored == replace(auth, token_key=restored.token_key)
 
 
 def test_restored_cluster_has_no_old_sessions(admin: Admin, backup: Path, driver: Driver):

@@ -3,6 +3,7 @@
 import os
 import shutil
 import subprocess
+import sys
 from contextlib import closing, suppress
 from itertools import count
 from pathlib import Path
@@ -22,12 +23,19 @@ from tests.modules.tools.etcd.test_flags import etcd  # noqa: F401 (a fixture)
 from tests.support.etcd_program import ETCD_35, needs_etcd_35
 from tests.support.long_tests import slow_test, slow_variants
 from tests.support.programs import run_main
+from tests.support.releases import LAST_RELEASE, program_of
 
 # ruff: noqa: F811
 
 DATA = Path("data")
 FILES = DATA / "member/raftkv"
 START = "--data-dir=data"
+IMPORT = """
+import pathlib, sys, types
+from raftkv.tools.etcd import recovery
+flags = types.SimpleNamespace(is_set=lambda name: False)
+recovery.import_restored(recovery.MemberDirectory(pathlib.Path(sys.argv[1])), flags, "")
+"""
 THREE = "a=http://127.0.0.1:1,b=http://127.0.0.1:2,c=http://127.0.0.1:3"
 
 
@@ -207,7 +215,9 @@ def test_replacement_survives_a_crash_at_each_step(etcd):
 def test_force_new_cluster_acts_once_until_a_start_without_it(etcd):
     old = earlier_directory("127.0.0.1:1", "127.0.0.1:2")
     records = dict(read_survivor("data").state.records.items())
+    token_key = read_survivor("data").state.auth.token_key
     assert etcd(START, "--force-new-cluster").addresses == ["1=127.0.0.1:1"]
+    assert read_survivor("data").state.auth.token_key != token_key
     assert dict(read_survivor("data").state.records.items()) == records
     assert contents(DATA / "member/replaced-1/raftkv") == old
     forced = read_identity(FILES)
@@ -236,7 +246,28 @@ def test_members_of_one_restore_get_one_cluster_id_and_the_same_state(etcd):
     a, b, c, later = (read_survivor(name).state for name in ("a", "b", "c", "later"))
     assert a.cluster_id == b.cluster_id == c.cluster_id != later.cluster_id
     assert a.auth == b.auth == c.auth
+    assert a.auth.token_key != later.auth.token_key
     assert etcd("--data-dir=b").warnings == []
+
+
+@needs_etcd_35
+@slow_test
+def test_members_of_one_restore_get_the_same_key_for_tokens_from_the_last_release(etcd, tmp_path):
+    released = program_of(LAST_RELEASE, tmp_path / "released").parent
+    for name in "ab":
+        etcdutl_restore(name, name)
+    etcd("--data-dir=a")
+    subprocess.run([sys.executable, "-c", IMPORT, Path("b").absolute()], cwd=released, check=True)
+    a, b = (read_survivor(name).state for name in "ab")
+    assert (a.cluster_id, a.auth) == (b.cluster_id, b.auth)
+
+
+@needs_etcd_35
+def test_each_restore_of_a_single_member_gets_another_key_for_tokens(etcd):
+    for name in "first", "second":
+        etcdutl_restore(name)
+        etcd(f"--data-dir={name}")
+    assert read_survivor("first").state.auth.token_key != read_survivor("second").state.auth.token_key
 
 
 @needs_etcd_35
