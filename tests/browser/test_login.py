@@ -151,7 +151,7 @@ def test_lock_appears_and_disappears_with_the_right_to_read_it(page, root):
     with root.lock("app/lock", ttl=600):
         log_in(page, "bob", "secret")
         click(page, "Locks")
-        wait_for_text(page, ".locks", "not all readable for bob")
+        wait_for_text(page, ".locks", "none that bob may read")
         root.users.allow("some", "read", prefix="app/")
         page.wait_for(is_shown, seconds=15)
         root.users.forbid("some", prefix="app/")

@@ -421,9 +421,9 @@ def test_user_sees_only_what_it_may_read(with_users, new_page):
             assert page.run("location.hash") == ""
 
             log_in(page, "bob", "secret")
-            wait_for_text(page, ".locks", "not all readable for bob")
+            wait_for_text(page, ".locks", "none that bob may read")
             assert table(page, 0) == []
-            assert not any("process" in row[0] for row in table(page, 1) if "not all readable" in row[1])
+            assert table(page, 1) == []
         click(page, "Queues")
         wait_for_text(page, ".queues", "none with jobs that bob may read")
         wait_for_text(page, "#health", "1 of 1 members respond")

@@ -135,7 +135,7 @@ DETAILS: Final[Mapping[str, Details]] = {
             "LEASE KEEPALIVE id": "keep a lease alive until Ctrl-C",
             "LEASE REVOKE id": "revoke a lease, and delete its keys",
             "LEASE TTL id": "print the seconds until it expires",
-            "LEASE LIST": "list all leases, including one for each key with a time to live",
+            "LEASE LIST": "list the leases that you may read, including one for each key with a time to live",
         },
         "`PUT key value --lease ID` attaches a key to a lease. Lease ids are printed in hexadecimal, except in the "
         "JSON output of keys, where they are decimal. Commands read an id of 17 digits or more as decimal.",

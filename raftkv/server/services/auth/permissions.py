@@ -163,11 +163,11 @@ def permissions_of(request: Message) -> Iterator[Permission]:
         case rpc.LeaseTimeToLiveRequest():
             if request.keys:
                 yield ReadLease(request.ID)
-        case rpc.LeaseGrantRequest() | rpc.LeaseLeasesRequest() | rpc.StatusRequest() | wire.UsageRequest():
+        case rpc.LeaseGrantRequest() | rpc.StatusRequest() | wire.UsageRequest():
             pass
         case wire.RenewLeasesRequest():
             pass  # each lease is checked separately, so that a refusal of one does not cost the client the others
-        case wire.SchedulesRequest():
+        case wire.SchedulesRequest() | rpc.LeaseLeasesRequest():
             pass  # the response leaves out what the user may not read
         case wire.LocksRequest():
             if request.prefix:  # else the response leaves out what the user may not read

@@ -10,7 +10,7 @@
   const MANY_KEYS = 1000;
   const MANY_KEYS_KEPT_MS = 60_000; // a lease's keys come in one response, however many they are
 
-  /** id -> {id, ttl, left, askedAt, keys, keyCount, names, process, state, isDenied, listedAt} */
+  /** id -> {id, ttl, left, askedAt, keys, keyCount, names, process, state, listedAt} */
   let leases = new Map();
   let examinedWith = null; // the user's rights, which decide what `leases` knows
 
@@ -20,21 +20,19 @@
   };
 
   const examine = async (lease, state) => {
-    const isCostly = (lease.isDenied || lease.keyCount > MANY_KEYS) && performance.now() - lease.listedAt < MANY_KEYS_KEPT_MS;
+    const isCostly = lease.keyCount > MANY_KEYS && performance.now() - lease.listedAt < MANY_KEYS_KEPT_MS;
     const wantsKeys = lease.state !== state && !isCostly;
     const ask = (keys) => store.call("lease/timetolive", { ID: lease.id, keys, process: keys });
-    let isDenied = false;
     const response = await ask(wantsKeys).catch((error) => {
       if (!error.isDenied) throw error;
-      isDenied = true;
-      return ask(false);
+      return ask(false); // it has got another user's key since it was listed, and the next list will lack it
     });
     Object.assign(lease, { ttl: Number(response.grantedTTL ?? 0), left: Number(response.TTL ?? 0), askedAt: performance.now() });
     if (!wantsKeys) return;
     const keys = (response.keys ?? []).map(atob);
     const ending = `/${store.leaseName(lease.id)}`;
     const names = keys.filter((key) => key.endsWith(ending)).map((key) => key.slice(0, -ending.length));
-    Object.assign(lease, { state, isDenied, names, process: atob(response.process ?? ""), keys: keys.slice(0, KEYS_SHOWN), keyCount: keys.length, listedAt: performance.now() });
+    Object.assign(lease, { state, names, process: atob(response.process ?? ""), keys: keys.slice(0, KEYS_SHOWN), keyCount: keys.length, listedAt: performance.now() });
   };
 
   /** The kind of a lock, its first clients in the order in which they came, and their number. The node decides which keys are clients. */
@@ -84,8 +82,8 @@
     ...(count > clients.length ? [element("tr", { class: "further" }, cell(), element("td", { colspan: 4, class: "waits" }, `and ${store.counted(count - clients.length, "more client")}`))] : []),
   ];
 
-  const leaseRow = ({ id, keys = [], keyCount = 0, isDenied }, labelOf) => {
-    const words = isDenied ? `not all readable for ${raft.user}` : keyCount > keys.length ? `and ${(keyCount - keys.length).toLocaleString()} more` : keyCount ? "" : "none";
+  const leaseRow = ({ id, keys = [], keyCount = 0 }, labelOf) => {
+    const words = keyCount > keys.length ? `and ${(keyCount - keys.length).toLocaleString()} more` : keyCount ? "" : "none";
     const keysCell = element("td", { class: "of-lease", "data-label": "Keys" }, keys.map((key) => keyButton(key, labelOf(key))), element("span", { class: "scale" }, words));
     return element("tr", {}, element("th", { scope: "row" }, drawProcess(id), element("code", {}, store.leaseName(id))), keysCell, timeCell(id));
   };
@@ -129,13 +127,14 @@
 
     const searched = [...leases.values()].filter((lease) => lease.state).length;
     setText(lockTable.note, `${names.length ? names.length.toLocaleString() : "none"}${searched < ids.length ? ` in the ${searched.toLocaleString()} leases searched so far` : ""}`);
-    const others = omitted ? `, apart from ${Number(omitted).toLocaleString()} keys with a time to live` : "";
-    setText(leaseTable.note, `${ids.length ? ids.length.toLocaleString() : "none"}${others}`);
+    const readable = store.isLimited() ? ` that ${raft.user} may read` : "";
+    const others = omitted ? `, apart from ${readable ? "" : `${Number(omitted).toLocaleString()} `}keys with a time to live` : "";
+    setText(leaseTable.note, `${ids.length ? ids.length.toLocaleString() : "none"}${readable}${others}`);
     const processes = [...locks.values()].map(({ clients }) => clients.map(({ lease }) => processOf(lease)));
     const lockLabelOf = labelsOf([...locks.values()].map(({ name }) => name));
     const keyLabelOf = labelsOf(shown.flatMap(({ keys = [] }) => keys));
     redraw(lockTable.body, [...locks.values(), processes], () => [...locks.values()].flatMap((lock) => lockRows(lock, lockLabelOf(lock.name))));
-    redraw(leaseTable.body, shown.map(({ id, keys, keyCount, isDenied }) => [id, keys, keyCount, isDenied, processOf(id)]), () => shown.map((lease) => leaseRow(lease, keyLabelOf)));
+    redraw(leaseTable.body, shown.map(({ id, keys, keyCount }) => [id, keys, keyCount, processOf(id)]), () => shown.map((lease) => leaseRow(lease, keyLabelOf)));
     drawTimes();
   };
 

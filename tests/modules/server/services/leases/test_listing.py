@@ -2,8 +2,12 @@
 
 import tracemalloc
 
+import pytest
+
 from raftkv.common.protocol import signatures as ops
-from raftkv.server.services.auth.callers import Callers
+from raftkv.core.state.auth.auth import Auth, AuthRole, User
+from raftkv.core.state.auth.rights import ALL_KEYS, PermissionType
+from raftkv.server.services.auth.callers import Caller, Callers
 from raftkv.server.services.failures import TIMED_OUT
 from raftkv.server.services.leases.listing import LeaseListing
 from raftkv.server.services.requests.proposer import Proposer
@@ -12,6 +16,9 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.modules.core.state.test_deadlines import run
 from tests.modules.server.services.kv.test_service import leader_with
 from tests.support.workers import Workplace
+
+READ, WRITE, READWRITE = PermissionType
+OWN = b"a/", b"a0"
 
 
 class Member:
@@ -24,8 +31,24 @@ class Member:
         self.proposer = Proposer(leader_with(self.machine), link=None, timeout=10.0)
         self._listing = LeaseListing(self.proposer, self.background.append, **options)
 
-    def ask(self):
-        run_steps(self._listing.read(Callers(self.machine, str).unchecked), self.responses.append)
+    def ask(self, user=""):
+        auth = self.machine.auth
+        caller = Caller(user, auth.rights(user), auth, self.machine) if user else Callers(self.machine, str).unchecked
+        run_steps(self._listing.read(caller), self.responses.append)
+
+    def allow(self, revision=1, **permissions):
+        """Give each user a role with these permissions."""
+        users = {name: User(roles=frozenset({name})) for name in permissions}
+        roles = {name: AuthRole(each) for name, each in permissions.items()}
+        self.machine.auth = Auth(True, revision, b"key", users, roles, restricted_at=revision)
+
+    def listed(self):
+        """Finish all lists, and return their ids."""
+        while self.background:
+            self.background.pop()()
+        decode = rpc.LeaseLeasesResponse.FromString
+        responses = [decode(each) if isinstance(each, bytes) else each for each in self.responses]
+        return [[lease.ID for lease in each.leases] for each in responses]
 
     def expected(self):
         leases = [{"ID": id} for id in (*self.machine.leases, *self.machine.leases.deadlines)]
@@ -91,3 +114,66 @@ def test_list_that_has_failed_does_not_block_the_next(monkeypatch):
     first, failed, last = member.responses
     assert failed.kind is TIMED_OUT
     assert last == first
+
+
+def attach(member, lease, *keys):
+    member.machine.grant(lease, 60)
+    for key in keys:
+        member.machine.write(key, lease=lease)
+
+
+@pytest.mark.parametrize("others", [0, 3000])
+def test_user_gets_the_leases_of_which_it_may_read_all_keys(others):
+    member = Member(others)
+    attach(member, 1, b"a/1", b"a/2")
+    attach(member, 2, b"a/3", b"b/1")
+    run(member.machine, ops.SetWithTtl(b"a/expiring", b"", 6000))
+    member.allow(reader={OWN: READ}, writer={OWN: WRITE})
+    member.ask("reader")
+    member.ask("writer")
+    assert member.listed() == [[1, member.machine.leases.deadlines.last], []]
+
+
+def test_lease_without_keys_is_listed_only_for_a_user_who_may_read_and_write_all_keys():
+    member = Member(0)
+    attach(member, 1, b"key")
+    member.allow(auditor={ALL_KEYS: READ}, owner={ALL_KEYS: READWRITE})
+    member.ask("auditor")
+    member.ask("owner")
+    assert member.listed() == [[1], [-7, 1]]
+
+
+def test_large_leases_are_checked_in_the_background_with_pauses(monkeypatch):
+    pauses = []
+    monkeypatch.setattr("raftkv.server.services.leases.listing.let_others_run", lambda: pauses.append(None))
+    member = Member(0)
+    attach(member, 1, *[b"a/%d" % number for number in range(2000)])
+    attach(member, 2, *[b"a/x%d" % number for number in range(2000)], b"b/1")
+    member.allow(ann={OWN: READ})
+    member.ask("ann")
+    assert member.responses == []
+    assert member.listed() == [[1]]
+    assert len(pauses) >= 4
+
+
+def test_waiting_callers_share_a_list_only_if_they_have_the_same_rights():
+    member = Member(3000)
+    attach(member, 1, b"a/1")
+    attach(member, 2, b"b/1")
+    member.allow(ann={OWN: READ}, bob={(b"b/", b"b0"): READ})
+    for user in "ann", "bob", "ann", "bob", "ann":
+        member.ask(user)
+    for _ in range(3):
+        assert len(member.background) == 1
+        member.background.pop()()
+    assert member.background == []
+    assert member.listed() == [[1], [2], [2], [1], [1]]
+
+
+def test_right_that_is_revoked_while_the_list_is_made_shows_no_lease():
+    member = Member(3000)
+    attach(member, 1, b"a/1")
+    member.allow(ann={OWN: READ})
+    member.ask("ann")
+    member.allow(revision=2, ann={})
+    assert member.listed() == [[]]
