@@ -1,4 +1,4 @@
-"""How a client describes its process to a member. The description is only shown, and decides no right."""
+"""How a client describes its process to a member. The description decides no right, since any client can make it up."""
 
 import os
 import socket

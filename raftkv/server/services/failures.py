@@ -120,7 +120,7 @@ OPEN_MEMBERS: Final = no_effect(
     StatusCode.FAILED_PRECONDITION,
     "users would not protect the data, since anyone who reaches the clients' port can act as a member",
     "first set up TLS between members (PEER_TLS_CA, without PLAIN = on) or a separate port for clients "
-    "(CLIENT_LISTEN), or insist with AUTH ON --force or enable(force=True)",
+    "(CLIENT_LISTEN), or insist with raftkv's AUTH ON --force or enable(force=True)",
 )
 PASSWORD_MISSING: Final = RpcError(
     StatusCode.INVALID_ARGUMENT, "the request has no new password: give password or hashedPassword"

@@ -1,11 +1,12 @@
 """Registers the methods of etcd's API."""
 
+from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from google.protobuf.message import Message
 
-from raftkv.common.protocol import status_login
+from raftkv.common.protocol import client_identity, status_login
 from raftkv.common.rpc.call import AnyCall, Call, Receiver, at_end
 from raftkv.common.rpc.errors import RpcError
 from raftkv.server.api.authenticator import Authenticator
@@ -32,6 +33,7 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 _AUTH_REQUESTS: Final = {
     method.name: getattr(rpc, method.input_type.name) for method in rpc.DESCRIPTOR.services_by_name["Auth"].methods
 }
+_ENABLE: Final = "/etcdserverpb.Auth/AuthEnable"
 _KEEP_ALIVE: Final = "/etcdserverpb.Lease/LeaseKeepAlive"
 _RENEWALS_AT_ONCE: Final = 100
 """The most renewals of one stream that may be pending. A client renews all its leases in one stream, and each renewal
@@ -53,12 +55,13 @@ class EtcdApi:
 
         methods = listener.methods
         loop = listener.client_loop
+        wrappers: dict[str, Callable[[UnaryMethod, Any, AnyCall], None]] = {LOGIN: self._log_in, _ENABLE: _enable_auth}
         for name, (request_type, method) in self._unary_methods().items():
             path = f"/{name}"
             unary = UnaryMethod(path, method, server, authenticator, large)
             calls = listener.logins if path == LOGIN else listener.long_calls if path in LONG else listener.calls
             kind = "server_stream" if path == RANGE_STREAM else "unary"
-            respond = partial(self._log_in, unary) if path == LOGIN else unary.respond
+            respond = partial(wrappers[path], unary) if path in wrappers else unary.respond
             methods.unary(path, limited(request_type, server.limits), respond, None, calls, loop, kind)
         methods.bidirectional(_KEEP_ALIVE, self._begin_keep_alive, loop)
         methods.bidirectional(_OBSERVE, self._begin_observe, loop)
@@ -181,3 +184,11 @@ class EtcdApi:
             _SNAPSHOT, call, self._authenticator.identify(_SNAPSHOT, call), [Administer()]
         )
         self._listener.long_calls.admit(call)
+
+
+def _enable_auth(method: UnaryMethod, request: rpc.AuthEnableRequest, call: AnyCall) -> None:
+    """Make the request strict unless raftkv's own client has sent it. That client leaves `strict` unset only if the
+    operator insists, whereas etcd's clients do not know the field."""
+    if not call.request.fields.get(client_identity.HEADER.encode()):
+        request.strict = True
+    method.respond(request, call)

@@ -1,14 +1,22 @@
 """Authentication is not enabled while a client could get around it by acting as a member."""
 
+import os
+import subprocess
+import sys
 from contextlib import ExitStack, contextmanager
+from urllib.error import HTTPError
+from urllib.request import urlopen
 
+import grpc
 import pytest
 
 from raftkv import Client, NotApplied, RaftNode
 from raftkv.tools.shell.main import main
 from tests.support.certificates import Authority
+from tests.support.etcd_calls import Calls
 from tests.support.long_tests import slow_test
 from tests.support.processes import free_addresses, wait_until
+from tests.support.releases import LAST_RELEASE, program_of
 
 
 def everywhere(address):
@@ -50,6 +58,68 @@ def test_command_insists_with_force(tmp_path, capsys):
         assert "ERROR FAILED_PRECONDITION: users would not protect the data" in capsys.readouterr().out
         assert main([address, "-c", "AUTH ON --force"]) == 0
         assert main([address, "-c", "GET key"]) == 1
+
+
+def test_etcds_clients_are_refused_too(tmp_path):
+    [address] = free_addresses(1)
+    with running(tmp_path, [address], {"LISTEN": everywhere(address)}), Client([address], 30) as client:
+        client.users.add("root", "secret")
+        client.users.grant("root", "root")
+        with Calls(address) as calls, pytest.raises(grpc.RpcError, match=r"can act as a member.*AUTH ON --force"):
+            calls.Auth.AuthEnable()
+        with pytest.raises(HTTPError) as refused:
+            urlopen(f"http://{address}/v3/auth/enable", b"{}", 30)
+        with refused.value as response:
+            assert b"AUTH ON --force" in response.read()
+        assert not client.users.is_enabled()
+
+
+@pytest.mark.builtin_transport
+def test_etcds_clients_pass_if_clients_have_a_port_of_their_own(tmp_path):
+    address, for_clients = free_addresses(2)
+    settings = {"LISTEN": everywhere(address), "CLIENT_LISTEN": everywhere(for_clients)}
+    with running(tmp_path, [address], settings), Client([for_clients], 30) as client, Calls(for_clients) as calls:
+        client.users.add("root", "secret")
+        client.users.grant("root", "root")
+        calls.Auth.AuthEnable()
+        with pytest.raises(grpc.RpcError, match="user name is empty"):
+            calls.KV.Range(key=b"key")
+
+
+@slow_test
+def test_command_of_the_last_release_insists_with_force(tmp_path):
+    released = program_of(LAST_RELEASE, tmp_path / "released").parent
+    [address] = free_addresses(1)
+
+    def status_of(*commands):
+        words = [sys.executable, "-m", "raftkv", address, "--timeout", "30", "-c", *commands]
+        return subprocess.run(words, cwd=released, capture_output=True, check=False).returncode
+
+    with running(tmp_path, [address], {"LISTEN": everywhere(address)}):
+        assert status_of("USER ADD root:secret", "AUTH ON") == 1
+        assert status_of("AUTH ON --force") == 0
+
+
+@slow_test
+@pytest.mark.parametrize("leader", [1, 2])
+def test_open_member_of_the_last_release_is_found_and_no_obstacle_to_force(tmp_path, leader):
+    addresses = free_addresses(2)
+    program = program_of(LAST_RELEASE, tmp_path / "released")
+    command = [sys.executable, program, "2", *addresses, "--data-dir", tmp_path / "data-2"]
+    environment = {**os.environ, "RAFTKV_LISTEN": everywhere(addresses[1])}
+    with ExitStack() as stack:
+        old = stack.enter_context(subprocess.Popen(command, cwd=program.parent, env=environment))
+        stack.callback(old.kill)
+        stack.enter_context(running(tmp_path, addresses, {}))
+        client = stack.enter_context(Client(addresses, 60))
+        client.users.add("root", "secret")
+        client.users.grant("root", "root")
+        client.transfer_leadership(leader)
+        with Calls(addresses[0]) as calls, pytest.raises(grpc.RpcError, match="AUTH ON --force"):
+            calls.Auth.AuthEnable()
+        client.users.enable(force=True)
+        with Client(addresses, 60, user="root", password="secret") as root:
+            assert root.users.is_enabled()
 
 
 @pytest.mark.parametrize("protection", ["loopback", "port", "tls"])
