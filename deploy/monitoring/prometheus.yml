@@ -4,6 +4,9 @@
 #
 # The job's name has to begin with "raftkv", since the alerts and the dashboard select it so. Give each cluster a job of
 # its own: raftkv-orders, raftkv-sessions.
+#
+# If the cluster has users, scrape the port of MONITORING_LISTEN. The clients' port shows the series of quotas, queues and
+# schedules only to a user who may read them.
 
 global:
   scrape_interval: 15s

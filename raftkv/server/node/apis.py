@@ -37,8 +37,9 @@ from raftkv.wire import raft_pb2 as wire
 
 log = logging.getLogger("raftkv")
 
-type Diagnose = Callable[[], Future[dict[str, Any]]]
-"""Begins the checks of DOCTOR for the web page. The future's result is their report, as a JSON object."""
+type Diagnose = Callable[[bool], Future[dict[str, Any]]]
+"""Begins the checks of DOCTOR for the web page, with or without those of the quotas. The future's result is their
+report, as a JSON object."""
 type PageChecks = Callable[[Server], Diagnose]
 """Creates a node's `Diagnose`. It is called when the page first asks for the report."""
 
@@ -112,7 +113,7 @@ class Apis:
         config = self._config
         server = self._server
         methods = self._listener.methods
-        observation = Observation(server, lambda: self._diagnose())
+        observation = Observation(server, lambda shows_quotas: self._diagnose(shows_quotas))
         self._close_observation = observation.close
         web_page = observation.pages if config.web_page else {}
         hosts = split_list(config.http_hosts)

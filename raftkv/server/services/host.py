@@ -7,6 +7,7 @@ from raftkv.common.protocol.operations import Operation
 from raftkv.core.raft.tracker.confirmation import Confirmation
 from raftkv.core.replica.inputs import Input
 from raftkv.core.replica.replica import ReplicaStatus
+from raftkv.core.state.auth.rights import Rights
 from raftkv.core.state.machine import StateMachine
 from raftkv.core.state.store import Found
 from raftkv.server.peers.membership import Membership
@@ -19,7 +20,8 @@ type RunInBackground = Callable[[Callable[[], None]], object]
 class HostMonitor(Protocol):
     """What the node reports about itself."""
 
-    def examine(self) -> wire.Examination: ...
+    def examine(self, rights: Rights) -> wire.Examination:
+        """This member's figures for DOCTOR, without the metrics of keys that these rights do not allow to read."""
 
     def describe_disk(self) -> wire.DiskStatus: ...
 

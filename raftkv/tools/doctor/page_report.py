@@ -28,22 +28,29 @@ class PageReport:
         self._host = server.host
         self._profiles = server.profiles
         self._lock = threading.Lock()
-        self._report: Future[dict[str, Any]] | None = None
+        self._reports: dict[bool, Future[dict[str, Any]]] = {}
+        """The latest report with the quotas, and the latest without them."""
 
-    def report(self) -> Future[dict[str, Any]]:
+    def report(self, shows_quotas: bool) -> Future[dict[str, Any]]:
         """Return a future for the report as a JSON object, which takes a little more than a second.
 
         Callers share an examination that is in progress, so many open pages cost no more than one. Raises NotApplied if
         the system can't start a thread.
         """
         with self._lock:
-            if self._report is None or self._report.done():
-                self._report = start(self._diagnose)
-            return self._report
+            if shows_quotas not in self._reports or self._reports[shows_quotas].done():
+                self._reports[shows_quotas] = start(self._diagnose, shows_quotas)
+            return self._reports[shows_quotas]
 
-    def _diagnose(self) -> dict[str, Any]:
+    def _diagnose(self, shows_quotas: bool) -> dict[str, Any]:
         asked = [start(self._examine, id, address) for id, address in sorted(self._profiles.client_addresses().items())]
-        report = report_on(ExaminedCluster([each.result() for each in asked]))
+        members = [each.result() for each in asked]
+        if not shows_quotas:  # the members have responded to a member, which may read everything
+            for member in members:
+                metrics = member.reply.examination.metrics
+                for name in [name for name in metrics if name.startswith("raftkv_quota_")]:
+                    del metrics[name]
+        report = report_on(ExaminedCluster(members))
         return {"summary": report.summary, "findings": [asdict(finding) for finding in report.findings]}
 
     def _examine(self, id: int, address: str) -> ExaminedMember:

@@ -1,15 +1,18 @@
 """Writes metrics in Prometheus' text format. protocol/metric_table.py declares them."""
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate
 from typing import NamedTuple
 
 from raftkv.common.protocol.metric_table import METRICS, UNTYPED
 from raftkv.common.system.control_characters import escape_controls
+from raftkv.core.state.auth.rights import ALL_KEYS, KeyRange, Rights
 from raftkv.core.storage.durations import Durations
 
 type Series = float | Mapping[str, float]
 """A single value, or a value for each result of `labels`."""
+type Subjects = Mapping[str, Sequence[KeyRange]]
+"""A result of `labels` -> the keys that its series describes. A series that is not listed describes all keys."""
 
 
 class Metric(NamedTuple):
@@ -20,12 +23,28 @@ class Metric(NamedTuple):
     samples: Mapping[str, float]
     """The value of each sample. The key is the text that follows the metric's name in the sample's line, such as its
     labels."""
+    subjects: Subjects | None = None
+    """None if the metric describes no application's keys, so that every caller may see it."""
 
 
-def metric(name: str, series: Series) -> Metric:
+def metric(name: str, series: Series, subjects: Subjects | None = None) -> Metric:
     """Give a declared metric its present values. Raises KeyError if the name is unknown."""
     row = METRICS[name]
-    return Metric(name, row.kind, row.help, series if isinstance(series, Mapping) else {"": series})
+    return Metric(name, row.kind, row.help, series if isinstance(series, Mapping) else {"": series}, subjects)
+
+
+def readable(metrics: Iterable[Metric], rights: Rights) -> Iterator[Metric]:
+    """Yield the metrics without the series that describe keys which these rights do not allow to read."""
+    for each in metrics:
+        if each.subjects is None:
+            yield each
+            continue
+        samples = {
+            label: value
+            for label, value in each.samples.items()
+            if all(rights.may_read(*keys) for keys in each.subjects.get(label, [ALL_KEYS]))
+        }
+        yield each._replace(samples=samples)
 
 
 def histogram(name: str, series: Durations | Mapping[str, Durations]) -> Metric:

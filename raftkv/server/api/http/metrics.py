@@ -15,7 +15,7 @@ from raftkv.common.system.sockets import descriptor_limit
 from raftkv.core.storage.durations import FINE_LIMITS_S, Durations
 from raftkv.server.api.etcd_names import alarm_name, cluster_version
 from raftkv.server.api.http.activity_metrics import HealthChecks, of_activity
-from raftkv.server.api.http.exposition import Metric, histogram, labels, metric, page
+from raftkv.server.api.http.exposition import Metric, histogram, labels, metric
 from raftkv.server.api.http.quota_metrics import of_quotas
 from raftkv.server.services.failures import go_name
 from raftkv.server.services.observation.traffic import Traffic
@@ -59,9 +59,6 @@ class Metrics:
             if tally.kind == "unary":
                 times = self._call_times.get(path) or self._call_times.setdefault(path, Durations(FINE_LIMITS_S))
                 tally.time_next = times.add
-
-    def text(self, shows_names: bool = False) -> str:
-        return page(self.collect(shows_names))
 
     def collect(self, shows_names: bool = False) -> Iterator[Metric]:
         yield from self._of_raft()

@@ -23,6 +23,7 @@ from raftkv.common.protocol.member_call import Done
 from raftkv.common.protocol.schedule_records import Run
 from raftkv.common.rpc import StatusCode
 from raftkv.common.rpc.errors import RpcError
+from raftkv.core.state.auth.rights import ALL_KEYS
 from raftkv.core.state.pauses import join_slowly
 from raftkv.server.api.http.session import Headers, HttpCaller, HttpRequest, Response
 from raftkv.server.services.auth.callers import Caller
@@ -39,9 +40,9 @@ _LEADER_S: Final = 2.0
 
 
 class Observation:
-    def __init__(self, server: Server, diagnose: Callable[[], Future[dict[str, Any]]]) -> None:
-        """`diagnose` begins the checks of DOCTOR, whose report is JSON. Its first call imports the modules of these
-        checks."""
+    def __init__(self, server: Server, diagnose: Callable[[bool], Future[dict[str, Any]]]) -> None:
+        """`diagnose` begins the checks of DOCTOR, whose report is JSON. Its argument says whether the report may show
+        the quotas. Its first call imports the modules of these checks."""
         self._host = server.host
         self._callers = server.callers
         self._run_in_background = server.run_in_background
@@ -95,8 +96,9 @@ class Observation:
             content = {"error": str(error)} if error else report.result()
             response.respond(503 if error else 200, json.dumps(content).encode(), headers=_NOT_KEPT)
 
-        if self._admit(request, response):
-            self._respond_later(response, lambda: self._diagnose().add_done_callback(respond))
+        if caller := self._admit(request, response):
+            shows_quotas = caller.rights.may_read(*ALL_KEYS)
+            self._respond_later(response, lambda: self._diagnose(shows_quotas).add_done_callback(respond))
 
     def _show_moment(self, request: HttpRequest, response: Response) -> None:
         if (caller := self._admit(request, response)) is None:

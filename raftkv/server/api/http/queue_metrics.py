@@ -8,6 +8,8 @@ from heapq import heappop, heappush
 from itertools import batched
 from typing import Final, NamedTuple
 
+from raftkv.common.protocol.lock_keys import bounds
+from raftkv.core.state.auth.rights import ALL_KEYS, KeyRange
 from raftkv.core.state.machine import StateMachine
 from raftkv.server.api.http.exposition import Metric, labels, metric
 from raftkv.server.services.coordination.queues import count_jobs
@@ -65,6 +67,8 @@ def _read_queue(machine: StateMachine, name: bytes, time_ms: int) -> QueueReadin
 class _Figures:
     """The values of one label, which may stand for many queues."""
 
+    subject: list[KeyRange] = field(default_factory=list)
+    """The keys of these queues."""
     jobs: dict[str, int] = field(default_factory=lambda: dict.fromkeys(_STATES, 0))
     overdue_ms: int = 0
     held_ms: int = 0
@@ -96,7 +100,11 @@ def _figures_by_label(readings: Iterable[QueueReading], named: int) -> dict[str,
         if len(candidates) > named:
             figures[OTHERS].add(heappop(candidates)[-1])
     for *_, queue in sorted(candidates, reverse=True):
-        figures[queue.name.decode(errors="backslashreplace")].add(queue)
+        label = queue.name.decode(errors="backslashreplace")
+        figures[label].add(queue)
+        figures[label].subject.append(bounds(queue.name))
+    if OTHERS in figures:
+        figures[OTHERS].subject = [ALL_KEYS]
     return figures
 
 
@@ -104,17 +112,19 @@ def of_queues(readings: Iterable[QueueReading], named: int) -> list[Metric]:
     """Return the metrics of the queues. The `named` long-lived queues with the most jobs get labels of their own. All
     other queues share one label, so that alerts miss no queue."""
     figures = _figures_by_label(readings, named)
+    subjects = {labels(queue=name): each.subject for name, each in figures.items()}
+    subjects |= {labels(queue=name, state=state): each.subject for name, each in figures.items() for state in _STATES}
 
-    def by_queue(figure: Callable[[_Figures], float]) -> dict[str, float]:
-        return {labels(queue=name): figure(each) for name, each in figures.items()}
+    def by_queue(metric_name: str, figure: Callable[[_Figures], float]) -> Metric:
+        return metric(metric_name, {labels(queue=name): figure(each) for name, each in figures.items()}, subjects)
 
     jobs = {labels(queue=name, state=state): each.jobs[state] for name, each in figures.items() for state in _STATES}
     return [
-        metric("raftkv_queue_jobs", jobs),
-        metric("raftkv_queue_oldest_age_seconds", by_queue(lambda each: each.overdue_ms / 1000)),
-        metric("raftkv_queue_longest_hold_seconds", by_queue(lambda each: each.held_ms / 1000)),
-        metric("raftkv_queue_most_attempts", by_queue(lambda each: each.attempts)),
-        metric("raftkv_queue_paused", by_queue(lambda each: each.paused)),
+        metric("raftkv_queue_jobs", jobs, subjects),
+        by_queue("raftkv_queue_oldest_age_seconds", lambda each: each.overdue_ms / 1000),
+        by_queue("raftkv_queue_longest_hold_seconds", lambda each: each.held_ms / 1000),
+        by_queue("raftkv_queue_most_attempts", lambda each: each.attempts),
+        by_queue("raftkv_queue_paused", lambda each: each.paused),
     ]
 
 

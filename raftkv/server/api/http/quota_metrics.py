@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from typing import Final
 
+from raftkv.common.protocol.key_ranges import prefix_range
 from raftkv.core.state.store import Store
 from raftkv.server.api.http.exposition import Metric, labels, metric
 
@@ -18,16 +19,17 @@ def of_quotas(store: Store, shows_names: bool) -> Iterator[Metric]:
         labels(prefix=each.prefix.decode(errors="backslashreplace") if shows_names else f"(quota {at})"): each
         for at, each in quotas[:MAX_LABELS]
     }
+    subjects = {label: [prefix_range(quota.prefix)] for label, quota in shown.items()}
 
-    def series(attribute: str) -> dict[str, int]:
-        return {label: getattr(quota, attribute) for label, quota in shown.items()}
+    def by_quota(name: str, attribute: str) -> Metric:
+        return metric(name, {label: getattr(quota, attribute) for label, quota in shown.items()}, subjects)
 
     yield metric("raftkv_quotas", len(quotas))
-    yield metric("raftkv_quota_limit_bytes", series("max_bytes"))
-    yield metric("raftkv_quota_keys", series("keys"))
-    yield metric("raftkv_quota_used_bytes", series("size"))
-    yield metric("raftkv_quota_kept_bytes", series("kept_bytes"))
-    yield metric("raftkv_quota_evicted_keys_total", series("evicted"))
-    yield metric("raftkv_quota_refused_writes_total", series("refused"))
+    yield by_quota("raftkv_quota_limit_bytes", "max_bytes")
+    yield by_quota("raftkv_quota_keys", "keys")
+    yield by_quota("raftkv_quota_used_bytes", "size")
+    yield by_quota("raftkv_quota_kept_bytes", "kept_bytes")
+    yield by_quota("raftkv_quota_evicted_keys_total", "evicted")
+    yield by_quota("raftkv_quota_refused_writes_total", "refused")
     refused = store.activity.refused_for_space
     yield metric("raftkv_state_refused_writes_total", refused)

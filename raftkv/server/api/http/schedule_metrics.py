@@ -4,7 +4,9 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from functools import partial
 
+from raftkv.common.protocol.lock_keys import bounds
 from raftkv.common.protocol.schedule_records import FAILED, LOST, MISSED, STATES
+from raftkv.core.state.auth.rights import KeyRange
 from raftkv.server.api.http.exposition import Metric, labels, metric
 from raftkv.server.api.http.queue_metrics import OTHERS
 from raftkv.server.services.observation.schedules import read_page
@@ -35,6 +37,7 @@ def of_schedules(schedules: Iterable[wire.Schedule], named: int) -> list[Metric]
     began: dict[str, float] = {}
     durations: dict[str, float] = {}
     next_due: dict[str, float] = {}
+    subjects: dict[str, list[KeyRange]] = {}
     others = labels(schedule=OTHERS)
     for rank, each in enumerate(ranked):
         label = labels(schedule=each.name.decode(errors="backslashreplace")) if rank < named else others
@@ -42,6 +45,7 @@ def of_schedules(schedules: Iterable[wire.Schedule], named: int) -> list[Metric]
         overdue[label] = max(overdue[label], each.overdue)
         if label == others:
             continue
+        subjects.setdefault(label, []).append(bounds(each.name))
         if each.next_due:
             next_due[label] = each.next_due
         if each.HasField("last_run"):
@@ -49,12 +53,14 @@ def of_schedules(schedules: Iterable[wire.Schedule], named: int) -> list[Metric]
             if each.last_run.outcome != LOST and each.last_run.exception != MISSED:
                 durations[label] = each.last_run.duration
     return [
-        metric("raftkv_schedules", {labels(state=state): states[state] for state in STATES} if ranked else {}),
-        metric("raftkv_schedule_last_run_failed", failed),
-        metric("raftkv_schedule_overdue_seconds", overdue),
-        metric("raftkv_schedule_last_run_timestamp_seconds", began),
-        metric("raftkv_schedule_last_run_duration_seconds", durations),
-        metric("raftkv_schedule_next_due_timestamp_seconds", next_due),
+        metric(
+            "raftkv_schedules", {labels(state=state): states[state] for state in STATES} if ranked else {}, subjects
+        ),
+        metric("raftkv_schedule_last_run_failed", failed, subjects),
+        metric("raftkv_schedule_overdue_seconds", overdue, subjects),
+        metric("raftkv_schedule_last_run_timestamp_seconds", began, subjects),
+        metric("raftkv_schedule_last_run_duration_seconds", durations, subjects),
+        metric("raftkv_schedule_next_due_timestamp_seconds", next_due, subjects),
     ]
 
 

@@ -1,7 +1,7 @@
 """Passes the requests that are not gRPC to the JSON gateway, or to a page: the version, the health or the metrics."""
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -143,11 +143,20 @@ class HttpApi:
         return True
 
     def _show_metrics(self, request: HttpRequest, response: Response, is_for_operators: bool = False) -> None:
-        # The metrics need no login, and the name of a queue or schedule would reveal a part of protected keys.
-        shows_names = is_for_operators or self._server.callers.is_open_to(HttpCaller(request))
-        queues = self._named_queues if shows_names else self._unnamed_queues
-        text = self._metrics.text(shows_names) + exposition.page(queues.collect())
-        response.respond(200, text.encode(), "text/plain; version=0.0.4; charset=utf-8")
+        callers = self._server.callers
+        caller = HttpCaller(request)
+        if is_for_operators or callers.is_open_to(caller):
+            metrics = self._collect(shows_names=True)
+        elif callers.state.auth.enabled or callers.needs_init:
+            metrics = exposition.readable(self._collect(shows_names=True), callers.rights_of(caller))
+        else:
+            # The caller lacks a certificate, and the name of a queue or schedule would reveal a part of protected keys.
+            metrics = self._collect(shows_names=False)
+        response.respond(200, exposition.page(metrics).encode(), "text/plain; version=0.0.4; charset=utf-8")
+
+    def _collect(self, shows_names: bool) -> Iterator[exposition.Metric]:
+        yield from self._metrics.collect(shows_names)
+        yield from (self._named_queues if shows_names else self._unnamed_queues).collect()
 
     def _of_holds(self, named: int) -> list[exposition.Metric]:
         server = self._server

@@ -70,7 +70,6 @@ class ClusterCalls:
             is_removed=status.is_removed,
             serves_requests=self._host.etcd_api_enabled,
             state_version=max(filter(self._host.supports, range(QUEUES_VERSION, STATE_VERSION + 1)), default=0),
-            examination=self._host.monitor.examine() if request.examine else None,
             view=self._host.monitor.view(request.view) if request.HasField("view") else b"",
             reachability=None if call.is_member or claims_membership(call.request) else self._reachability(),
             token_uses=self._token_uses(request.tokens_used_within_ms, call),

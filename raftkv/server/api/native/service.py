@@ -19,7 +19,7 @@ from raftkv.server.api.native.cluster_calls import ClusterCalls, check_cluster
 from raftkv.server.api.native.context import ClientContext
 from raftkv.server.peers.membership import JOINING_KEY
 from raftkv.server.services.auth.authorize import Authorization
-from raftkv.server.services.auth.callers import Caller
+from raftkv.server.services.auth.callers import NO_RIGHTS, Caller
 from raftkv.server.services.auth.permissions import Administer
 from raftkv.server.services.observation.subjects import kind_of_method
 from raftkv.server.services.server import Server
@@ -110,6 +110,8 @@ class NativeApi:
         if request.backup_stored and caller and caller.rights.is_root:
             self.context.host.monitor.note_backup()
         reply = self._cluster.status(request, call)
+        if request.examine:
+            reply.examination.CopyFrom(self.context.host.monitor.examine(caller.rights if caller else NO_RIGHTS))
         if request.clients:
             clients = self.context.server.traffic.clients
             reply.load.CopyFrom(clients.describe(caller, request.clients) if caller else wire.Load())

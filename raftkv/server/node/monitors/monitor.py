@@ -7,9 +7,10 @@ from dataclasses import dataclass
 from raftkv.common.system.packages import OF_NODE, describe_fallbacks
 from raftkv.core.replica.commit_times import CommitTimes
 from raftkv.core.replica.replica import Replica
+from raftkv.core.state.auth.rights import Rights
 from raftkv.core.storage.interface import LogStorage
 from raftkv.server.api.http.disk_reading import DiskReading
-from raftkv.server.api.http.exposition import Metric, labels
+from raftkv.server.api.http.exposition import Metric, labels, readable
 from raftkv.server.api.listener import Listener
 from raftkv.server.config import NodeConfig
 from raftkv.server.config.fitted_limits import FittedLimits
@@ -109,8 +110,8 @@ class Monitor:
         senders = self.peers.senders_in_use if self.server.host.is_leader else {}
         return wire.Reachability(followers=[peer for peer, sender in senders.items() if sender.is_reachable])
 
-    def examine(self) -> wire.Examination:
-        metrics = self.apis.metrics.collect()
+    def examine(self, rights: Rights) -> wire.Examination:
+        metrics = readable(self.apis.metrics.collect(), rights)
         mode = self.founding.mode
         found = measurements.examine(self.config, self.listener, self.replica.machine, metrics, self.now())
         found.latest.update(self.recent.durations(LATEST_S))

@@ -25,6 +25,7 @@ from raftkv.server.services.failures import AUTH_ENABLED, INVALID_TOKEN, ONLY_AD
 _BEARER: Final = "Bearer "
 _MEMBERS: Final = "\0members"
 _ALL: Final = Rights(is_root=True)
+NO_RIGHTS: Final = Rights(is_root=False)
 
 
 def denied(error: RpcError, reason: str = "") -> RpcError:
@@ -234,6 +235,13 @@ class Callers:
         except RpcError:
             return ""
         return _MEMBERS if caller.is_member else caller.name
+
+    def rights_of(self, call: CallCredentials) -> Rights:
+        """Return the caller's rights, for a call that needs no user. A caller that can't be identified has none."""
+        try:
+            return self.identify(call).rights
+        except RpcError:
+            return NO_RIGHTS
 
     def identify(self, call: CallCredentials) -> Caller:
         """Return the user who calls, with its current rights. Raises RpcError."""

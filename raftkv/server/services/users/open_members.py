@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Final
 
 from raftkv.common.rpc.errors import RpcError
+from raftkv.server.services.auth.callers import NO_RIGHTS
 from raftkv.server.services.host import Host, RunInBackground
 from raftkv.server.services.member_calls import call_member
 from raftkv.server.services.steps import Steps, in_background
@@ -20,7 +21,7 @@ def has_open_member(host: Host, run_in_background: RunInBackground) -> Steps[boo
     """Whether any member that responds accepts members without a certificate at a port that it shares with clients,
     and can be reached from other machines. All members are asked, since their settings differ during a change."""
     yield in_background(run_in_background)
-    if _is_open(host.monitor.examine()):
+    if _is_open(host.monitor.examine(NO_RIGHTS)):
         return True
     peers = [address for member, address in host.membership.addresses.items() if member != host.member_id]
     replies = (yield lambda respond: _examine(host, peers, respond)) if peers else []

@@ -280,6 +280,21 @@ def test_probes_and_metrics_need_no_certificate_but_names_and_keys_do(secured):
 
 
 @pytest.mark.builtin_transport
+@pytest.mark.parametrize("may_read", [False, True])
+def test_with_users_the_certificate_decides_which_quotas_the_metrics_show(secured, may_read):
+    with secured.node(), secured.client(**secured.certificate) as root:
+        root.set_quota("payroll/", 1 << 20)
+        root.users.add("root", "secret")
+        root.users.enable()
+        if not may_read:
+            secured.certificate = secured.no_user
+        status, page = secured.fetch("/metrics", has_certificate=True)
+        assert status == 200
+        assert ("raftkv_quota_keys{" in page) is may_read
+        assert "raftkv_quota_keys{" not in secured.fetch("/metrics")[1]
+
+
+@pytest.mark.builtin_transport
 def test_certificate_is_a_proof_outside_the_trusted_networks(secured):
     secured.address = f"127.0.0.1:{free_port()}"
     own = f"127.0.0.2:{free_port()}"

@@ -9,8 +9,9 @@ import pytest
 
 from raftkv.common.protocol.operations import Code, Operation
 from raftkv.common.protocol.queue_keys import JOBS, TAKEN
+from raftkv.core.state.auth.rights import PermissionType, Rights
 from raftkv.core.state.coordination.job_times import EMPTIED_MS, LONG_LIVED_MS
-from raftkv.server.api.http.exposition import values
+from raftkv.server.api.http.exposition import readable, values
 from raftkv.server.api.http.queue_metrics import BACKLOG_JOBS, QueueReading, of_queues, read_queues
 from raftkv.testing import RaftCluster
 from raftkv.wire import raft_pb2 as wire
@@ -34,6 +35,16 @@ def test_queues_beyond_the_limit_count_as_one():
         'raftkv_queue_oldest_age_seconds{queue="q3"}': 2,
         'raftkv_queue_oldest_age_seconds{queue="(others)"}': 6,
     }
+
+
+@pytest.mark.parametrize(("own", "other"), [(b"(others)", b"short-lived"), (rb"\xff", b"\xff")])
+def test_queue_that_shares_its_label_does_not_reveal_the_other_queue(own, other):
+    readings = [
+        QueueReading(wire.QueuesResponse.Queue(name=own, waiting=1), since_ms=0),
+        QueueReading(wire.QueuesResponse.Queue(name=other, waiting=2), None if other == b"short-lived" else 0),
+    ]
+    rights = Rights(False, [((own + b"/", own + b"0"), PermissionType.READ)])
+    assert values(readable(of_queues(readings, 50), rights)) == {}
 
 
 def waiting(machine, named=50):
@@ -86,14 +97,15 @@ def test_queue_with_an_old_job_or_a_backlog_is_named_and_keeps_its_label(jobs, a
 
 
 @pytest.mark.builtin_transport
-@pytest.mark.parametrize(("users", "name"), [(None, "mail"), ({"root": "secret"}, "(others)")])
-def test_with_users_only_the_monitoring_port_names_the_queues(users, name):
+@pytest.mark.parametrize("users", [None, {"root": "secret"}])
+def test_with_users_only_the_monitoring_port_shows_the_queues_without_a_login(users):
     [monitoring] = free_addresses(1)
     with RaftCluster(1, users=users, settings={"MONITORING_LISTEN": monitoring}) as cluster:
         queue = cluster.client().queue("mail")
         for delay in 0, 0, 600:
             queue.put("x", delay=delay)
-        assert f'raftkv_queue_jobs{{queue="{name}",state="waiting"}} 2\n' in scrape(cluster.addresses[0])
+        counts = re.findall(r'raftkv_queue_jobs{queue="(.*)",state="waiting"} 2\n', scrape(cluster.addresses[0]))
+        assert counts == ([] if users else ["mail"])
         assert 'raftkv_queue_jobs{queue="mail",state="delayed"} 1\n' in scrape(monitoring)
 
 
