@@ -165,6 +165,7 @@ class RaftNode:
                 state_version=machine.cluster_version,
                 lacks_vote=self.id in found.configuration.voters and not found.has_vote,
                 awaits_init=runtime.host.awaits_init,
+                missing_founders=runtime.host.founding.missing_founders,
             )
 
         # With the replica's lock, so that role, term and leader belong together; without it only if the disk hangs.

@@ -277,7 +277,20 @@ def test_replacement_that_has_grown_reports_the_original_and_stops_nobody(progra
     assert "two clusters" in site["d"].process.cluster.errors[0]
 
 
-@pytest.mark.parametrize("program", ["etcd", "node"])
+@quick_test
+@pytest.mark.parametrize("program", ["node", "node-tls"])
+def test_empty_majority_waits_for_the_last_founder_and_the_old_disks_bring_the_cluster_back(program):
+    site = play(program, "stop a b c")
+    disk = site["a"].directory
+    for move in "wipe a", "wipe b", "start a b":
+        checks.step(site, move)
+    assert [each.cluster.missing_founders for each in site.running] == [(3,), (3,)]
+    site["a"].directory = disk
+    checks.step(site, "start a c")
+    assert site.acknowledged.keys() <= site["b"].directory.writes()
+
+
+@pytest.mark.parametrize("program", ["etcd", "node-majority"])
 def test_late_survivor_reports_the_cluster_that_empty_members_have_founded(program):
     site = play(program, "stop a b c, wipe a, wipe c, recover b, stop b, start a c, start b")
     assert len(site.leaders) == 2

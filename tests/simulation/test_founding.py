@@ -11,6 +11,8 @@ from raftkv.core.raft.member import PreCandidate
 from raftkv.core.raft.messages import AppendEntries, RequestVote
 from raftkv.core.raft.types import ORIGIN, Entry, EntryKind, LogPosition
 from raftkv.core.replica.inputs import ConfigurationChange
+from raftkv.server.peers.bootstrap.empty_member import founding_rule
+from raftkv.server.peers.bootstrap.types import FoundingRule
 from raftkv.server.peers.membership import Membership, MisdirectedRequest
 from raftkv.server.peers.transport.conversion import request_to_wire
 from raftkv.wire import raft_pb2 as wire
@@ -25,8 +27,8 @@ from tests.support.raft_member import Response
 def make():
     with ExitStack() as stack:
 
-        def make(size=3, lives=True, **options):
-            founders = Founders(World(1), size)
+        def make(size=3, lives=True, rule=FoundingRule.MAJORITY, **options):
+            founders = Founders(World(1), size, rule)
             stack.enter_context(founders.logging_to_trace())
             if lives:
                 founders.start(*founders.addresses, **options)
@@ -140,6 +142,91 @@ def test_members_that_are_told_that_the_cluster_exists_found_none(make):
     founders.start(1)
     founders.start(2, 3, may_found=False)
     assert founds_nothing(founders)
+
+
+# ---- waiting for all founders ----------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("setting", "hosts", "follows_etcd", "rule"),
+    [
+        ("auto", "10.0.0.1 10.0.0.2 10.0.0.3", False, FoundingRule.ALL),
+        ("auto", "127.0.0.1 127.0.0.1 kv3", False, FoundingRule.ALL),
+        ("auto", "127.0.0.2 localhost [::1]", False, FoundingRule.MAJORITY),
+        ("auto", "kv1 kv2 kv3", True, FoundingRule.MAJORITY),
+        ("majority", "kv1 kv2 kv3", False, FoundingRule.MAJORITY),
+        ("init", "localhost", True, FoundingRule.INIT),
+    ],
+)
+def test_rule_follows_from_the_setting_the_addresses_and_the_program(setting, hosts, follows_etcd, rule):
+    founders = {id: f"{host}:{id}" for id, host in enumerate(hosts.split(), 1)}
+    assert founding_rule(setting, founders, follows_etcd) is rule
+
+
+@pytest.mark.parametrize("size", [3, 5])
+def test_new_cluster_waits_for_its_last_founder_and_then_begins(make, size):
+    founders = make(size, lives=False, rule=FoundingRule.ALL)
+    founders.start(*range(1, size))
+    assert founds_nothing(founders)
+    assert {member.cluster.missing_founders for member in founders.running.values()} == {(size,)}
+    founders.start(size)
+    assert founders.comes_to_life(10)
+    assert not any(member.cluster.missing_founders for member in founders.running.values())
+
+
+def test_member_that_waits_for_a_founder_does_not_vote_for_one_that_needs_only_a_majority(make):
+    founders = make(lives=False, rule=FoundingRule.ALL)
+    founders.rules[1] = FoundingRule.MAJORITY
+    founders.start(1, 2)
+    assert founds_nothing(founders)
+    founders.start(3)
+    assert founders.comes_to_life(10)
+
+
+def test_late_founder_joins_a_cluster_that_exists_while_another_founder_is_down(make):
+    founders = make(5, lives=False)
+    founders.rules[4] = FoundingRule.ALL
+    founders.start_alone(4)
+    founders.start(1, 2, 3)
+    founders.run(10)
+    founders.start(4)
+    founders.run(10)
+    assert founders.directories[4].cluster == founders.leader().directory.cluster
+
+
+def test_founder_that_fails_after_its_response_does_not_block_the_others(make):
+    founders = make(lives=False, rule=FoundingRule.ALL)
+    founders.start(1, 2)
+    for member in founders.running.values():
+        for peer in founders.addresses.keys() - {member.id}:
+            member.on_status(peer, wire.StatusReply(id=peer))
+        member.on_status(3, None)
+    founders.run(10)
+    assert founders.leader()
+
+
+def test_first_election_goes_on_after_a_restart_although_its_candidate_has_failed(make):
+    founders = make(lives=False, rule=FoundingRule.ALL)
+    for id in 1, 2:
+        founders.start_alone(id)
+        storage = founders.directories[id].storage
+        storage.hard_state = replace(storage.hard_state, term=1, voted_for=3)
+    founders.start(1, 2)
+    founders.run(10)
+    assert founders.leader()
+
+
+def test_member_waits_for_all_founders_again_after_one_has_had_data(make):
+    founders = make(lives=False, rule=FoundingRule.ALL)
+    founders.isolate(1)
+    founders.start(1)
+    member = founders.running[1]
+    for peer in 2, 3:
+        member.on_status(peer, wire.StatusReply(id=peer))
+    member.on_status(2, wire.StatusReply(id=2, cluster_id=b"x" * 16, last_log_index=2))
+    member.on_status(3, None)
+    member.on_status(2, wire.StatusReply(id=2))
+    assert member.cluster.missing_founders == (3,)
 
 
 # ---- leaders that do not know the cluster ----------------------------------------------------------------------------

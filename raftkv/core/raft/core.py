@@ -334,6 +334,11 @@ class Raft(Member):
         """Say whether this empty member still waits to hear of a cluster. Meanwhile it does not stand for election."""
         self.is_listening = is_listening
 
+    def await_founders(self, awaits: bool) -> None:
+        """Say whether this empty member has yet to hear from some founder. Meanwhile it helps to elect no first
+        leader."""
+        self.awaits_founders = awaits
+
     def expect_cluster(self, exists: bool) -> None:
         """Say whether a cluster may exist already. While it may, a member with an empty log neither stands for election
         nor votes for an empty candidate. An election that it has begun ends."""

@@ -111,7 +111,9 @@ def _may_start_election(member: Member) -> bool:
     can win (dissertation, 4.2.2)."""
     if member.is_removal_committed:
         return False
-    if member.abstains or member.has_lost_directory or (member.is_listening and not member.log.last_index):
+    if member.abstains or member.has_lost_directory:
+        return False
+    if (member.is_listening or member.awaits_founders) and not member.log.last_index:
         return False
     if member.id in member.configuration.voters:
         return member.has_vote
@@ -169,6 +171,8 @@ def _has_vote_for(member: Member, request: RequestVote) -> bool:
         return False
     if request.voter_incarnation:
         return request.voter_incarnation == member.incarnation
+    if member.awaits_founders and not member.log.last_index:
+        return False
     # An empty data directory may mean a first start, or a member that has lost entries that it had acknowledged. The
     # request names no incarnation, so the candidate can't tell these cases apart either. An empty member therefore
     # votes only for a candidate with an empty log, that is, for the cluster's first leader.

@@ -314,6 +314,9 @@ class Member:
         self.is_listening = False
         """Whether this member is empty and still listens for an existing cluster. Meanwhile it does not stand for
         election."""
+        self.awaits_founders = False
+        """Whether this member is empty and has yet to hear from some founder. Meanwhile it votes only for a candidate
+        whose log names its incarnation."""
         self.abstains = False
         """Whether this member neither votes nor stands for election yet, because its cluster may have been replaced."""
         self.has_lost_directory = False

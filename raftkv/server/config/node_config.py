@@ -85,7 +85,7 @@ class NodeConfig:
     peer_timeout: float = seconds(3.0, 0.01, 3600, "a silent connection to a member is replaced after this time")
     peer_backoff: float = seconds(1.0, 0.001, 60, "maximum delay before reconnecting to a member")
     repair: bool = switch(True, "whether the leader repairs a member that has lost its data")
-    founding: str = choice(("auto", "init"), "init: only `raftkv init` starts a new cluster")
+    founding: str = choice(("auto", "majority", "init"), "when members with empty directories start a new cluster")
 
     # Changes of the membership through etcd's API
     max_learners: int = number(0, 0, 1000, "maximum learners that wait for MemberPromote", "learners")

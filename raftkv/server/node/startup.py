@@ -67,6 +67,8 @@ class Start:
     """`Identity.token` for a new cluster."""
     state: State = State.NEW
     """Whether the command line says that the cluster exists. It counts only if `founders` are given."""
+    follows_etcd: bool = False
+    """As in `StartMode`."""
     ignored_force: str = ""
     """As in `StartMode`."""
     can_restart: bool = False
@@ -141,6 +143,7 @@ def build_node(
         is_new=start.known is None and place.founders is not None,
         others=place.others,
         state=State.JOIN if start.founders is None or is_set_aside else start.state,
+        follows_etcd=start.follows_etcd,
         listens=True,
         ignored_force=start.ignored_force,
         can_restart=start.can_restart,

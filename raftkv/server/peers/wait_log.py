@@ -6,10 +6,11 @@ repeats its line when the situation changes, and otherwise once a minute.
 
 import logging
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from raftkv.client.failures import Cause, member_failure
+from raftkv.common.protocol.founding import describe_missing_founders
 from raftkv.common.rpc.errors import RpcError
 from raftkv.core.replica.replica import ReplicaStatus
 from raftkv.server.peers.membership import Membership, tokens_differ
@@ -20,6 +21,10 @@ log = logging.getLogger("raftkv")
 _QUIET_S: Final = 5.0
 """A shorter wait, such as an election, is not logged. This is also the shortest time between two lines."""
 _REPEAT_S: Final = 60.0
+_IF_FOUNDER_IS_MISSING: Final = (
+    "if the cluster has run before, check this node's data directory, whose disk may not be mounted; otherwise start "
+    "the missing nodes, or begin without them by setting FOUNDING = majority on the others"
+)
 
 
 class WaitLog:
@@ -50,11 +55,12 @@ def describe_wait(
     polled: Mapping[int, StatusReply | RpcError],
     awaits_init: bool = False,
     expects_cluster: bool = False,
+    missing_founders: Sequence[int] = (),
 ) -> str:
     """Return a line that says what the member waits for; empty if it does not wait.
 
     `polled` has the result of the latest poll of each peer. `expects_cluster`: the member is empty, and may not found
-    a cluster."""
+    a cluster. `missing_founders`: it is empty, and may found one only after these members have responded."""
     # A removal and a stalled disk are logged elsewhere, and the peers cause neither.
     if status.is_removed or status.is_stalled:
         return ""
@@ -64,6 +70,8 @@ def describe_wait(
     majority = f"{voters // 2 + 1} of its {voters} voters"
     if awaits_init:
         goal = "waits for its cluster, or for `raftkv init`, which needs all members"
+    elif missing_founders:
+        goal = describe_missing_founders(missing_founders)
     elif expects_cluster or not status.has_vote:
         goal = f"has no vote, and waits for a leader to contact it at {membership.address_of(membership.me)}"
     elif not status.last_log_index:
@@ -75,7 +83,9 @@ def describe_wait(
     facts = [
         f"node {id} at {membership.address_of(id)} {_describe_peer(id, polled.get(id), membership)}" for id in peers
     ]
-    if all(isinstance(polled.get(id), StatusReply) for id in peers):
+    if missing_founders:
+        advice = _IF_FOUNDER_IS_MISSING
+    elif all(isinstance(polled.get(id), StatusReply) for id in peers):
         advice = "`raftkv doctor` and the other members' logs may say more"
     else:
         advice = "start the nodes that are down, or check their addresses and the firewall"

@@ -34,7 +34,11 @@ class HostMonitor(Protocol):
 
 
 class HostFounding(Protocol):
-    """The node's part in `raftkv init`."""
+    """The node's part in the founding of its cluster."""
+
+    @property
+    def missing_founders(self) -> tuple[int, ...]:
+        """The founders that have to respond before this empty member helps to found a cluster."""
 
     @property
     def obstacle(self) -> str:

@@ -103,8 +103,9 @@ class NodeProgram:
     json_log: Callable[[int], TextLog] = JsonLog
     token: bytes = b""
     state: State = State.NEW
+    follows_etcd: bool = False
     ignored_force: str = ""
-    """`token`, `state` and `ignored_force` are passed on to `Start`, which describes them."""
+    """`token`, `state`, `follows_etcd` and `ignored_force` are passed on to `Start`, which describes them."""
     owns_process: bool = False
     """Whether the process's own command line starts this node, so that the node can start itself again."""
     port_option: str = ""
@@ -177,6 +178,7 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
             start,
             token=program.token,
             state=program.state,
+            follows_etcd=program.follows_etcd,
             ignored_force=program.ignored_force,
             owns_process=program.owns_process,
             can_restart=program.owns_process and CAN_RESTART,

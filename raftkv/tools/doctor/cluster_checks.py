@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
 from raftkv.client.failures import AT_LIMIT, Cause
-from raftkv.common.protocol.founding import AWAITS_INIT, AWAITS_USERS
+from raftkv.common.protocol.founding import AWAITS_INIT, AWAITS_USERS, describe_missing_founders
 from raftkv.common.protocol.versions import STATE_VERSION, cannot_apply
 from raftkv.common.system.shell import HOSTS_FILE
 from raftkv.tools.doctor.finding_table import NOTICE, WARNING
@@ -27,7 +27,7 @@ _IF_LOST: Final = ' If they are permanently lost, see "Loss of a majority" in th
 
 
 def check_founding(view: ExaminedCluster) -> Iterator[Finding]:
-    """Report a cluster with FOUNDING = init that serves no applications, because `raftkv init` has not completed."""
+    """Report a cluster that serves no applications, because a founder is missing or `raftkv init` has not completed."""
     if _awaits_init(view):
         silent = [member for member in view.silent if member.failure.kind is not Cause.AWAITS_USERS]
         problem = f"each member that responds {AWAITS_INIT if view.responding else AWAITS_USERS}"
@@ -36,6 +36,15 @@ def check_founding(view: ExaminedCluster) -> Iterator[Finding]:
             'members that have data, or see "Loss of a majority" in the manual.'
         )
         yield Finding.of("not_founded", problem + f"; no response from {_names(silent)}" * bool(silent), advice)
+    elif missing := _missing_founders(view):
+        problem = f"each member that responds {describe_missing_founders(missing)}"
+        problem += f"; no response from {_names(view.silent)}" * bool(view.silent)
+        advice = (
+            "If the cluster has run before, check the data directories of the members that respond: their disks may "
+            "not be mounted. Otherwise start the missing members, and check that the others can reach them. To begin "
+            "without them, set FOUNDING = majority on the others."
+        )
+        yield Finding.of("not_founded", problem, advice, missing)
     elif view.leader is not None and view.leader.reply.examination.awaits_users:
         problem = "authentication is off, so the cluster serves only the administrator"
         yield Finding.of("not_founded", problem, "Run `raftkv init` again to complete the setup.")
@@ -47,12 +56,19 @@ def _awaits_init(view: ExaminedCluster) -> bool:
     return any(member.failure.kind is Cause.AWAITS_USERS for member in view.silent)
 
 
+def _missing_founders(view: ExaminedCluster) -> list[int]:
+    """Return the founders for which the members wait, provided that no member that responds has data."""
+    if any(member.reply.last_log_index for member in view.responding):
+        return []
+    return sorted({id for member in view.responding for id in member.reply.missing_founders})
+
+
 def check_majority(view: ExaminedCluster) -> Iterator[Finding]:
     """Whether a majority responds, and whether there would still be one if another member failed."""
     full = [
         member for member in view.silent if member.failure.kind in AT_LIMIT
     ]  # these members run, and `check_admission` reports them
-    if _awaits_init(view) or (full and not view.responding):
+    if _awaits_init(view) or _missing_founders(view) or (full and not view.responding):
         return
     if view.only_removed:
         advice = "Run DOCTOR with the address of a current member: the cluster may still be available."
@@ -165,7 +181,7 @@ def _advice_on(silent: Sequence[ExaminedMember], if_gone: str = _REPLACE) -> str
 
 
 def check_leader(view: ExaminedCluster) -> Iterator[Finding]:
-    if _awaits_init(view):
+    if _awaits_init(view) or _missing_founders(view):
         return
     voters = view.voters
     working = [member for member in view.responding if member.id in voters and member not in view.wiped]

@@ -52,8 +52,9 @@ GENERAL: Final[Mapping[str, Row]] = {
     "not_founded": Row(
         CRITICAL,
         Exit.FAILS,
-        "The members [wait for `raftkv init`](setup.md#founding-a-cluster-with-raftkv-init), or that command has not "
-        "enabled authentication yet",
+        "The members have no data, and wait for [a founding member](lost-majority.md#members-with-empty-directories) "
+        "or for [`raftkv init`](setup.md#founding-a-cluster-with-raftkv-init), or that command has not enabled "
+        "authentication yet",
     ),
     "no_leader": Row(CRITICAL, Exit.FAILS, "A majority responds, but no member leads"),
     "replication_stalled": Row(

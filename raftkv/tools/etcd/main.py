@@ -80,6 +80,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         partial(EtcdLog, outputs, asks_for_json),
         _token(flags),
         _state(flags),
+        follows_etcd=True,
         ignored_force=ignored_force,
         owns_process=argv is None,
     )

@@ -46,7 +46,7 @@ from raftkv.client.coordination.schedules.schedule_status import ScheduleRun, Sc
 from raftkv.client.keys.entries import Entry
 from raftkv.client.keys.space import Quota, Usage
 from raftkv.client.watches.feed import Event
-from raftkv.common.protocol.founding import AWAITS_INIT, AWAITS_USERS
+from raftkv.common.protocol.founding import AWAITS_INIT, AWAITS_USERS, describe_missing_founders
 from raftkv.common.protocol.schedule_records import BEAT, EVERY, OVERDUE, UNKNOWN
 from raftkv.common.system.control_characters import CONTROL
 from raftkv.common.system.packages import falls_back
@@ -268,6 +268,8 @@ class TextPrinter:
                 self._write(f"the node at {row.address} runs, but {AWAITS_USERS}\n".encode())
             if row.awaits_init:
                 self._write(f"member {row.id} {AWAITS_INIT}\n".encode())
+            if row.missing_founders:
+                self._write(f"member {row.id} {describe_missing_founders(row.missing_founders)}\n".encode())
             if row.is_hung:
                 self._write(f"member {row.id} is hung: its disk does not respond, so it refuses clients\n".encode())
             if row.lease_wait_ms:

@@ -19,6 +19,7 @@ from raftkv.client.errors import NOT_READ
 from raftkv.client.failures import Cause
 from raftkv.client.internal import cluster_of, parts_of, reopened, settings_of
 from raftkv.client.runtime.threads import start
+from raftkv.common.protocol.founding import describe_missing_founders
 from raftkv.common.system import timed_waits
 from raftkv.common.system.progress import TransientLine
 from raftkv.tools.console.arguments import program_name
@@ -328,6 +329,8 @@ def _describe_wait(rows: list[NodeStatus], reason: str, only_removed: str = "") 
         text = f"nothing responds at {', '.join(row.address for row in rows)}"
     elif seen and not any(row.role == "leader" for row in rows):
         text = f"member {seen[0].id} leads, but can't be reached from here"
+    elif waiting := next((row for row in rows if row.missing_founders), None):
+        text = f"member {waiting.id} {describe_missing_founders(waiting.missing_founders)}"
     elif responding + len(seen) <= len(rows) // 2:
         text = f"{responding} of {len(rows)} members respond, a majority is needed"
     elif leaders := [row.id for row in rows if row.role == "leader"]:

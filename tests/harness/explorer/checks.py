@@ -1,11 +1,12 @@
 """What has to hold after each move. A violation's text begins with the number of its check:
 
 1. No cluster begins to serve beside one of the same origin that it reaches, and two that have begun apart report each
-   other when they meet. No cluster is founded beside a reachable member that has data (`Site.on_founding`).
+   other when they meet. No cluster is founded beside a reachable member that has data (`Site.on_founding`). By default,
+   `raftkv-node` also founds none while a founder that is down or unreachable has data.
 2. No move that the cluster accepts takes away a majority that was healthy.
 3. The manual's procedure leads back to one serving cluster, and the logs advise its steps.
 4. Nothing deletes or hides the only copy of a write, and no restore is silently undone.
-5. An intact majority serves (liveness.py).
+5. An intact majority serves, and enough empty founders form a cluster (liveness.py).
 """
 
 from itertools import permutations
@@ -49,6 +50,7 @@ def step(site: Site, move: str) -> None:
         raise Violation("5: a founder that has run from the start has no vote after the first write")
     if stuck:
         raise Violation(f"5: {' and '.join(each.machine.name for each in stuck)} elect no leader")
+    liveness.check_founding(site)
     if verb != "wipe" and (lost := (copies & site.acknowledged.keys()) - _kept(site)):
         raise Violation(f"4: no directory has the write {min(lost).decode()} any more")
     for machine in site.machines:

@@ -12,7 +12,7 @@ from tests.harness.simulation.world import Violation
 def main(argv: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="scripts/explore.py", description="Tries the orders of an operator's moves.")
     parser.add_argument("--depth", type=int, default=3, help="try all lists of up to so many moves (default: 3)")
-    parser.add_argument("--program", choices=PROGRAMS, help="raftkv-etcd or raftkv-node, and TLS (default: each)")
+    parser.add_argument("--program", choices=PROGRAMS, help="the program and its settings (default: each)")
     parser.add_argument("--begin", choices=BEGINNINGS, help="the situation to begin with (default: each)")
     parser.add_argument("--random", type=int, metavar="N", help="make N random runs on up to seven machines instead")
     parser.add_argument("--seed", type=int, default=0, help="of the first random run, or of --replay")

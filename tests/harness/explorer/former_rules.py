@@ -10,7 +10,7 @@ from raftkv.core.raft.configuration import Add, changed
 from raftkv.server.peers.bootstrap import empty_member, lineage, member_ids, start, succession
 from raftkv.server.peers.bootstrap.cluster_identity import ClusterIdentity
 from raftkv.server.peers.bootstrap.empty_member import EmptyMember
-from raftkv.server.peers.bootstrap.types import Action, CannotJoin, State, Superseded
+from raftkv.server.peers.bootstrap.types import Action, CannotJoin, FoundingRule, State, Superseded
 from raftkv.server.peers.membership import Membership
 from tests.harness.explorer import process
 from tests.harness.explorer.site import Site
@@ -107,6 +107,12 @@ FORMER_RULES = {
     ),
     "only-related-data": Rule(
         ((EmptyMember, "take_status", _status_of_related_only),), 1, ("etcd", "forced", 3), ("wipe", "start")
+    ),
+    "majority-founds": Rule(
+        ((process, "founding_rule", lambda *_, **__: FoundingRule.MAJORITY),),
+        1,
+        ("node", "stopped", 3),
+        ("wipe", "start"),
     ),
     "no-listening": Rule(((process, "LISTEN_S", 0.0),), 1, ("etcd", "grown", 4), ("wipe", "cut", "start")),
     "silent-voters-count": Rule(

@@ -56,6 +56,16 @@ def check_refusal(site: Site, machine: Machine, error: Exception) -> None:
     raise Violation(f"5: {machine.name} has its data, and does not start: {error}")
 
 
+def check_founding(site: Site) -> None:
+    """If no machine has ever had data, connected founders form a cluster: all of them, or else a majority where that
+    suffices."""
+    if site.cut or site.acknowledged or any(each.is_existing for each in site.machines[: len(site.founders)]):
+        return
+    running = [each.machine.name for each in site.running if each.machine.address in site.founders.values()]
+    if len(running) >= (len(site.founders) if site.needs_all_founders else quorum_size(site.founders)):
+        raise Violation(f"5: {' and '.join(running)} form no cluster")
+
+
 def note_meetings(site: Site) -> None:
     for member in site.running:
         for address in member.peers.membership.addresses.values() if member.raft.leader_id else ():

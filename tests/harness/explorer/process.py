@@ -17,6 +17,7 @@ from raftkv.core.state.snapshot_format import decode
 from raftkv.core.state.term_settings import TermSettings, encode_settings
 from raftkv.server.node.loading import recover
 from raftkv.server.peers.bootstrap.cluster_identity import ClusterIdentity
+from raftkv.server.peers.bootstrap.empty_member import founding_rule
 from raftkv.server.peers.bootstrap.types import State
 from raftkv.server.peers.membership import MisdirectedRequest
 from raftkv.server.peers.registry import PeerRegistry
@@ -69,7 +70,8 @@ class Process:
             self.raft.expect_no_leader(site.now)
         self.peers = PeerRegistry(storage, self.raft, _NoSender, _ignore, is_placed=False)
         self._learn_cluster()
-        self.cluster = ClusterIdentity(storage, self.raft, self.peers, state, LISTEN_S, 2 * INTERVAL_S)
+        rule = founding_rule(site.founding, identity.members, follows_etcd=site.is_etcd)
+        self.cluster = ClusterIdentity(storage, self.raft, self.peers, state, LISTEN_S, 2 * INTERVAL_S, rule)
         self.poll_at = site.now + (0 if self.cluster.awaited_peers() else INTERVAL_S / 10)
         self._addresses: dict[int, str] = {}
         """With those of removed members, to which a leader still sends."""
@@ -113,7 +115,7 @@ class Process:
         self.peers.follow_configuration()
         self._learn_cluster()
         self.has_known_leader |= bool(self.raft.leader_id)
-        if self.cluster.is_asking:
+        if self.cluster.is_asking or self.cluster.missing_founders:
             self.poll_at = min(self.poll_at, self.site.now + INTERVAL_S / 5)
         if was_empty and self.raft.leader_id == self.raft.id:
             self.site.on_founding(self)

@@ -19,8 +19,9 @@ from tests.harness.explorer import checks, moves
 from tests.harness.explorer.site import FOUNDERS, Machine, Site
 from tests.harness.simulation.world import Violation, replaced
 
-PROGRAMS = ("etcd", "node", "etcd-tls", "node-tls")
-"""`raftkv-etcd` and `raftkv-node`, each also with TLS that refuses the hosts that have no member."""
+PROGRAMS = ("etcd", "node", "etcd-tls", "node-tls", "node-majority")
+"""`raftkv-etcd` and `raftkv-node`, each also with TLS that refuses the hosts that have no member, and `raftkv-node`
+with FOUNDING = majority."""
 _RESTORED = ("start a b c", "stop a b c", "restore a", "restore b", "restore c")
 _RECOVERED = ("stop a b c", "set-aside a", "set-aside c", "recover b", "add a", "start a", "add c", "start c")
 _THIRD_GENERATION = (*_RESTORED, *_RECOVERED, "stop a b c", "put-back a", "put-back c")
@@ -51,7 +52,8 @@ class Setting:
 
     def play(self, moves_made: Sequence[str], recovers: bool = False) -> Site:
         """Raises Violation, or ValueError if a move is not possible."""
-        site = Site(self.program.startswith("etcd"), self.size, self.seed, self.program.endswith("-tls"))
+        founding = "majority" if self.program.endswith("-majority") else "auto"
+        site = Site(self.program.startswith("etcd"), self.size, self.seed, self.program.endswith("-tls"), founding)
         for move in moves_made:
             if move not in moves.possible(site, cuts_links=True):
                 raise ValueError(f"the move {move!r} is not possible there")

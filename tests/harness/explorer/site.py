@@ -120,10 +120,13 @@ class Machine:
 
 
 class Site:
-    def __init__(self, is_etcd: bool, size: int, seed: int = 0, checks_hosts: bool = False) -> None:
+    def __init__(
+        self, is_etcd: bool, size: int, seed: int = 0, checks_hosts: bool = False, founding: str = "auto"
+    ) -> None:
         """`is_etcd`: the program is `raftkv-etcd`, and not `raftkv-node`. The first three machines are the founders.
-        `checks_hosts`: TLS refuses the hosts that have no member."""
+        `checks_hosts`: TLS refuses the hosts that have no member. `founding`: the setting FOUNDING."""
         self.checks_hosts = checks_hosts
+        self.founding = founding
         self.is_etcd = is_etcd
         self.rng = random.Random(seed)
         self.now = 1.0
@@ -164,6 +167,11 @@ class Site:
     @property
     def leaders(self) -> list[Process]:
         return [process for process in self.running if process.raft.is_serving]
+
+    @property
+    def needs_all_founders(self) -> bool:
+        """Whether the manual promises that a new cluster waits for all founders."""
+        return self.founding == "auto" and not self.is_etcd
 
     def reach(self, caller: Machine, address: str) -> Process | None:
         target = self._at.get(address)
@@ -240,6 +248,9 @@ class Site:
         founders = [self.reach(leader.machine, address) for address in self.founders.values()]
         if all(each and (each is leader or not each.machine.cluster) for each in founders):
             return
+        for machine in self.machines[:FOUNDERS] if self.needs_all_founders else ():
+            if machine.cluster:
+                raise Violation(f"1: {leader.machine.name} founds a cluster, though {machine.name} has data")
         for other in self.running:
             is_founder = other.machine.address in self.founders.values()
             calls = leader.machine.address in other.peers.membership.addresses.values() and not other.raft.is_removed

@@ -52,6 +52,22 @@ FOUNDING = [
         "a sign of a cluster does not end an election",
         *(_CORE, "Raft.expect_cluster", "self.become_follower(self.current_term)", "pass"),
     ),
+    _of_empty(
+        "an empty majority founds a cluster without the last founder",
+        *("action", "self._rule is FoundingRule.ALL and not self._has_founding_begun", "False"),
+    ),
+    _mutant(
+        "a member that waits for a founder votes for an empty candidate",
+        *("core/raft/elections.py", "_has_vote_for", "member.awaits_founders and not member.log.last_index", "False"),
+    ),
+    _of_empty(
+        "a founder that fails after its response blocks the founding",
+        *("action", "self._has_founding_begun = True", "pass"),
+    ),
+    _of_identity(
+        "a restart during the first election waits for all founders again",
+        *("_tell_algorithm", "self._empty.take_election()", "pass"),
+    ),
     _of_empty("a node that joins may found a cluster", "expects_cluster", " or self._state is State.JOIN", ""),
     _mutant(
         "a member follows a leader that does not know its cluster",

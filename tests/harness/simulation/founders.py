@@ -7,6 +7,7 @@ since crashes within a write are the subject of member.py. After every round it 
 * no member stops, or gives up an entry that it has committed;
 * all members with the same cluster id have the same committed entries;
 * no empty member helps to found a cluster if it has had a sign of one whose data still exist;
+* under the rule ALL, no member helps to begin the first election before it has heard from all founders;
 * no member takes itself for removed that is not.
 """
 
@@ -29,7 +30,7 @@ from raftkv.server.peers import registry
 from raftkv.server.peers.bootstrap import cluster_identity
 from raftkv.server.peers.bootstrap.cluster_identity import ClusterIdentity
 from raftkv.server.peers.bootstrap.start import decide_start
-from raftkv.server.peers.bootstrap.types import CommandLine, State
+from raftkv.server.peers.bootstrap.types import CommandLine, FoundingRule, State
 from raftkv.server.peers.membership import MisdirectedRequest
 from raftkv.server.peers.registry import PeerRegistry
 from raftkv.server.peers.transport.conversion import request_from_wire, request_to_wire
@@ -53,6 +54,8 @@ class Directory:
     committed: list[Entry] = field(default_factory=list)
     signs: set[bytes] = field(default_factory=set)
     """The clusters of which it has heard."""
+    heard_from: set[int] = field(default_factory=set)
+    """The founders whose status it has received."""
 
     @property
     def cluster(self) -> bytes:
@@ -61,8 +64,10 @@ class Directory:
 
 
 class Founders:
-    def __init__(self, world: World, size: int) -> None:
+    def __init__(self, world: World, size: int, rule: FoundingRule = FoundingRule.MAJORITY) -> None:
         self.world = world
+        self.rules = dict.fromkeys(range(1, size + 1), rule)
+        """Member -> its rule. MAJORITY is also that of release 2.0.0."""
         self.rng = world.random("founders")
         self.addresses = {id: address_of(id) for id in range(1, size + 1)}
         self.directories: dict[int, Directory] = {}
@@ -178,7 +183,8 @@ class Process:
             NoSaver(),
         )
         self.peers = PeerRegistry(storage, self.replica.raft, None, lambda members: None, is_placed=False)
-        self.cluster = ClusterIdentity(storage, self.replica.raft, self.peers, State.NEW if may_found else State.JOIN)
+        state = State.NEW if may_found else State.JOIN
+        self.cluster = ClusterIdentity(storage, self.replica.raft, self.peers, state, rule=founders.rules[id])
         self._wake_at = 0.0
         self._wake_next()
         world.after(0.2 * STEP, self._poll)
@@ -252,12 +258,13 @@ class Process:
         if self.is_up:
             for peer in sorted(self.cluster.peers_to_ask()):
                 target = self._reach(peer)
-                self._world.after(self._founders.delay(), self._on_status, peer, target and target.status())
+                self._world.after(self._founders.delay(), self.on_status, peer, target and target.status())
             self._world.after(_POLL_S, self._poll)
 
-    def _on_status(self, peer: int, status: wire.StatusReply | None) -> None:
+    def on_status(self, peer: int, status: wire.StatusReply | None) -> None:
         self.cluster.on_status(peer, status)
         if status is not None:
+            self.directory.heard_from.add(peer)
             self._heard_of(status.cluster_id if status.token == self.peers.membership.token else b"")
             self.round()
 
@@ -276,6 +283,9 @@ class Process:
         if candidate is not None and not candidate.storage.last_index():
             for known in self.directory.signs & self._founders.clusters():
                 raise Violation(f"f{self.id} helps to found a cluster, though it has heard of {known.hex()[:8]}")
+            missing = self._founders.addresses.keys() - {self.id, *self.directory.heard_from}
+            if missing and self._founders.rules[self.id] is FoundingRule.ALL and not raft.current_term:
+                raise Violation(f"f{self.id} helps to found a cluster, though it has not heard from f{min(missing)}")
 
     def _check(self) -> None:
         raft, directory, cluster_id = self.replica.raft, self.directory, self.replica.machine.cluster_id

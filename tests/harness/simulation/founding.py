@@ -2,6 +2,7 @@
 
 Besides the checks of each round: a new cluster comes to life after crashes and partitions; two clusters both report the
 other, and name the older one; members that are all empty form a cluster; and a removed member learns of its removal.
+Half of the runs wait for all founders. There, no second cluster arises while a founder has data.
 """
 
 from collections.abc import Callable
@@ -10,6 +11,7 @@ from typing import Final
 from raftkv.core.raft.configuration import Remove
 from raftkv.core.raft.types import EntryKind, Proposal
 from raftkv.core.replica.inputs import ConfigurationChange, Write
+from raftkv.server.peers.bootstrap.types import FoundingRule
 from tests.harness.simulation.founders import LONGEST_DELAY, STEP, Founders
 from tests.harness.simulation.world import Violation, World
 from tests.support.raft_member import Response
@@ -29,14 +31,18 @@ def has_founding(seed: int) -> bool:
 
 def simulate_founding(world: World) -> None:
     """Raises Violation."""
-    founders = Founders(world, world.random("size").choice([3, 3, 5]))
+    rule = world.random("founding rule").choice([FoundingRule.ALL, FoundingRule.MAJORITY])
+    founders = Founders(world, world.random("size").choice([3, 3, 5]), rule)
     with founders.logging_to_trace():
         _disturb(founders, wipes=False)
         _require_life(founders, "a new cluster")
         for _ in range(founders.rng.choice([1, 2])):
+            before = len(founders.logs)
             _wipe_majority(founders)
-            _disturb(founders, wipes=founders.rng.random() < 0.3)
+            _disturb(founders, wipes := founders.rng.random() < 0.3)
             _check_reports(founders)
+            if rule is FoundingRule.ALL and not wipes and len(founders.logs) > before:
+                raise Violation("a second cluster is founded, though a founder has data")
             _wipe_all(founders)
             _require_life(founders, "a cluster of empty members")
             world.count("founding", "clusters formed by members that were all wiped")

@@ -74,6 +74,7 @@ class ClusterCalls:
             reachability=None if call.is_member or claims_membership(call.request) else self._reachability(),
             token_uses=self._token_uses(request.tokens_used_within_ms, call),
             awaits_init=self._server.serving_state.state is State.WAITING,
+            missing_founders=self._host.founding.missing_founders,
             disk=self._host.monitor.describe_disk(),
         )
         reply.MergeFrom(details)

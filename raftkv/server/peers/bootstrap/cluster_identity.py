@@ -20,7 +20,7 @@ from raftkv.core.storage.interface import Identity, LogStorage
 from raftkv.server.peers.bootstrap.empty_member import EmptyMember, check_place
 from raftkv.server.peers.bootstrap.rivals import describe_rival
 from raftkv.server.peers.bootstrap.succession import Phase, Succession, has_begun, is_new_cluster
-from raftkv.server.peers.bootstrap.types import Action, Misplaced, State
+from raftkv.server.peers.bootstrap.types import Action, FoundingRule, Misplaced, State
 from raftkv.server.peers.membership import sender_of
 from raftkv.server.peers.registry import PeerRegistry
 from raftkv.server.peers.transport.conversion import WireRequest
@@ -48,14 +48,14 @@ class ClusterIdentity:
         state: State = State.NEW,
         listen_s: float = 0.0,
         ask_s: float = 0.0,
-        needs_init: bool = False,
+        rule: FoundingRule = FoundingRule.ALL,
     ) -> None:
         """`listen_s` is as for `EmptyMember`, and `ask_s` is the timeout of `Succession`."""
         self._storage = storage
         self._raft = raft
         self._peers = peers
-        self._empty = EmptyMember(storage.identity, state, listen_s, needs_init)
-        self._needs_init = needs_init
+        self._empty = EmptyMember(storage.identity, state, listen_s, rule)
+        self._needs_init = rule is FoundingRule.INIT
         self._caller = ""
         """With FOUNDING = init: the address of a member that is no founder, and has contacted this empty member. If the
         cluster was recovered from that member, no founder knows of it, so the member has to be polled too."""
@@ -64,6 +64,8 @@ class ClusterIdentity:
         `raftkv init`."""
         self.obstacle = ""
         """With FOUNDING = init: why the member could not found a cluster (`EmptyMember.obstacle`)."""
+        self.missing_founders: tuple[int, ...] = ()
+        """The founders that have to respond before this member helps to found a cluster (`Action.AWAIT_FOUNDERS`)."""
         self._succession = Succession(
             is_new_cluster(storage.identity, raft.configuration, raft.voted_for), ask_s, raft.now
         )
@@ -111,7 +113,7 @@ class ClusterIdentity:
         election."""
         if self.is_asking:
             return {peer for peer in self.peers_to_ask() if self._succession.awaits(self.address_of(peer))}
-        return self.peers_to_ask() if self.action is Action.LISTEN else set()
+        return self.peers_to_ask() if self.action is Action.LISTEN else {*self.missing_founders}
 
     def peers_to_ask(self, refusing: Iterable[int] = ()) -> set[int]:
         """The peers whose status is needed now; none in a healthy cluster. `refusing` are the peers that have refused
@@ -141,7 +143,8 @@ class ClusterIdentity:
         cluster_id = request.identity.cluster_id
         names_another_incarnation = False
         if isinstance(request, wire.RequestVoteRequest):
-            self._knows_candidate = True
+            if self.action is not Action.AWAIT_FOUNDERS:  # a refused candidate repeats its request only after a timeout
+                self._knows_candidate = True
             self._note_contact(sender)
             names_another_incarnation = is_another_incarnation(request.voter_incarnation, self._raft.incarnation)
         elif request.identity.incarnation:
@@ -226,12 +229,18 @@ class ClusterIdentity:
     def _tell_algorithm(self) -> None:
         raft = self._raft
         before = self.action
-        self.action = Action.SERVE if raft.log.last_index else self._empty.action(self._storage.identity, self._now)
+        stored = self._storage.identity
+        if raft.current_term:
+            self._empty.take_election()
+        self.action = Action.SERVE if raft.log.last_index else self._empty.action(stored, self._now)
+        self.missing_founders = self._empty.missing_founders(stored) if self.action is Action.AWAIT_FOUNDERS else ()
+        raft.await_founders(self.action is Action.AWAIT_FOUNDERS)
         raft.listen_for_cluster(self.action is Action.LISTEN)
-        raft.expect_cluster(self.action is Action.WAIT or bool(self._storage.identity.cluster_id))
+        raft.expect_cluster(self.action is Action.WAIT or bool(stored.cluster_id))
         if self._needs_init:
             self._follow_init(before)
-        is_first_election = self.action is Action.FOUND and before is Action.LISTEN and not raft.current_term
+        has_waited = before in (Action.AWAIT_FOUNDERS, Action.LISTEN)
+        is_first_election = self.action is Action.FOUND and has_waited and not raft.current_term
         # Founders finish listening at nearly the same moment. Two that stood for election at once would split the
         # votes.
         if is_first_election and not self._knows_candidate:

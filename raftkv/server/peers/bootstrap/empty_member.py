@@ -1,15 +1,20 @@
 """Decides whether a running member with an empty directory may help to found a cluster.
 
 An empty node cannot tell a first start from a lost disk. So it founds a cluster only if it has no evidence that a peer
-has data. In addition, all founders must have responded, or a majority must have waited long enough for an existing
-cluster to contact them. With FOUNDING = init, all founders must respond, and `raftkv init` must give its permission.
+has data, and its `FoundingRule` is met.
+
+Under the rule ALL, a member that has not heard from all founders does not even vote. So a first leader needs a majority
+of which each member has found all founders empty. That majority overlaps the one that committed any earlier write, and
+the common member has polled the others after it lost that write.
 """
 
 import math
+from collections.abc import Mapping
 from dataclasses import replace
 from enum import Enum
 from typing import Final
 
+from raftkv.common.protocol.addresses import is_loopback
 from raftkv.common.protocol.cluster_ids import share_origin
 from raftkv.core.raft.tracker.quorum import is_quorum
 from raftkv.core.raft.types import is_another_incarnation
@@ -17,6 +22,7 @@ from raftkv.core.storage.interface import Identity
 from raftkv.server.peers.bootstrap.start import is_another_place
 from raftkv.server.peers.bootstrap.types import (
     Action,
+    FoundingRule,
     Misplaced,
     State,
 )
@@ -26,6 +32,18 @@ from raftkv.wire import raft_pb2 as wire
 PERMISSION_S: Final = 15.0
 """How long a permission to found lasts; `raftkv init` renews it while it runs. Without an expiry, a failed `init` could
 let the nodes found a cluster much later."""
+
+
+def founding_rule(setting: str, founders: Mapping[int, str], follows_etcd: bool = False) -> FoundingRule:
+    """Return the rule that a value of the setting FOUNDING means for these founders.
+
+    With `auto`, a majority suffices on loopback, where people start two of three nodes to try things out. It also
+    suffices for `raftkv-etcd`, since installers of etcd may wait for a leader before they start the last member."""
+    if setting == "init":
+        return FoundingRule.INIT
+    if setting == "majority" or follows_etcd or all(map(is_loopback, founders.values())):
+        return FoundingRule.MAJORITY
+    return FoundingRule.ALL
 
 
 class Sign(Enum):
@@ -58,10 +76,13 @@ class EmptyMember:
     If a cluster lists this member, the member stores that cluster's id and reports it to other empty members. It
     forgets the id only when no peer can have that cluster's data any more."""
 
-    def __init__(self, stored: Identity, state: State, listen_s: float, needs_init: bool = False) -> None:
+    def __init__(self, stored: Identity, state: State, listen_s: float, rule: FoundingRule) -> None:
         """`listen_s`: how long to wait for an existing cluster to make contact. It must exceed the peers' backoff."""
         self._state = state
-        self._needs_init = needs_init
+        self._rule = rule
+        self._has_founding_begun = False
+        """Whether all founders have been empty at the same time, or an election has been held. From then on, a founder
+        that fails does not block the others."""
         self._permitted_until = -math.inf
         self._listen_s = listen_s
         self._peers_with_data = dict.fromkeys(stored.founders_with_data, b"")
@@ -77,20 +98,32 @@ class EmptyMember:
         """A line for the log that says why the member waits, and what the operator can do."""
 
     def action(self, stored: Identity, now: float) -> Action:
-        """Return what this empty member does now: FOUND, LISTEN or WAIT."""
+        """Return what this empty member does now: FOUND, AWAIT_FOUNDERS, LISTEN or WAIT."""
         if self.expects_cluster(stored, now):
             self._permitted_until = -math.inf
+            self._has_founding_begun = False
             return Action.WAIT
-        if self._needs_init:
+        if self._rule is FoundingRule.INIT:
             return Action.FOUND if now < self._permitted_until and not self.obstacle(stored, now) else Action.WAIT
-        if stored.members.keys() <= {stored.member_id, *self._empty_since}:
+        if not self.missing_founders(stored):
+            self._has_founding_begun = True
             return Action.FOUND
         if self._state is State.EXISTING:
             return Action.WAIT
+        if self._rule is FoundingRule.ALL and not self._has_founding_begun:
+            return Action.AWAIT_FOUNDERS
         # A whole majority must have waited, since an existing cluster may be able to reach only one of its nodes.
         listeners = [peer for peer, since in self._empty_since.items() if now - since >= self._listen_s]
         has_listened = not self._listen_s or is_quorum(stored.members, [stored.member_id, *listeners])
         return Action.FOUND if has_listened else Action.LISTEN
+
+    def missing_founders(self, stored: Identity) -> tuple[int, ...]:
+        """Return the other founders that the latest poll has not found running and empty."""
+        return tuple(sorted(stored.members.keys() - {stored.member_id, *self._empty_since}))
+
+    def take_election(self) -> None:
+        """Record that this member has a term. A term begins only after a majority has granted its pre-votes."""
+        self._has_founding_begun = True
 
     def expects_cluster(self, stored: Identity, now: float) -> bool:
         """Whether the evidence or the command line says that a cluster exists."""
@@ -113,7 +146,7 @@ class EmptyMember:
             return f"knows that member {later[0]} may still have the data of cluster {stored.cluster_id.hex()[:8]}"
         if self.expects_cluster(stored, now):
             return "has heard of a cluster that may still have data"
-        if silent := sorted(stored.members.keys() - {stored.member_id, *self._empty_since}):
+        if silent := self.missing_founders(stored):
             return f"gets no response from member {silent[0]} at {stored.members[silent[0]]}"
         return ""
 

@@ -18,6 +18,8 @@ class Action(Enum):
     """The node may take part in the first election of a new cluster."""
     JOIN = "join"
     """The empty node stores the cluster id and the address that a running cluster has reported for it."""
+    AWAIT_FOUNDERS = "await founders"
+    """The node takes no part in a first election, because a founder that has not responded may have data."""
     LISTEN = "listen"
     """The node votes, but does not stand for election yet. A founder has not responded, so a cluster may already
     exist, and its members need time to contact this node."""
@@ -35,6 +37,17 @@ class State(Enum):
     """The node waits for a leader, unless all founders respond and all are empty. The exception is for installers of
     etcd, which set this value on their second run even if the cluster never formed."""
     JOIN = "join"
+
+
+class FoundingRule(Enum):
+    """What an empty member needs before it helps to found a cluster."""
+
+    ALL = "all"
+    """Every founder has responded as empty."""
+    MAJORITY = "majority"
+    """A majority of the founders has listened for an existing cluster."""
+    INIT = "init"
+    """Every founder responds as empty, and `raftkv init` has given its permission."""
 
 
 class Stop(Exception):

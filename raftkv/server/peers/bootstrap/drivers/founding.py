@@ -13,6 +13,7 @@ from raftkv.core.replica.replica import Replica, ReplicaStatus
 from raftkv.core.storage.interface import LogStorage
 from raftkv.server.config import NodeConfig
 from raftkv.server.peers.bootstrap.cluster_identity import ClusterIdentity
+from raftkv.server.peers.bootstrap.empty_member import founding_rule
 from raftkv.server.peers.bootstrap.types import Action, State
 from raftkv.server.peers.registry import PeerRegistry
 from raftkv.server.peers.transport import status_poll
@@ -31,6 +32,8 @@ class StartMode:
 
     state: State = State.NEW
     """Whether the member may found a cluster, or expects one."""
+    follows_etcd: bool = False
+    """The program is `raftkv-etcd`, which founds a cluster as etcd does (`founding_rule`)."""
     is_new: bool = False
     """This founder starts for the first time. There is probably no leader to wait for, so it asks for votes at once."""
     listens: bool = False
@@ -84,7 +87,7 @@ class Founding:
             mode.state,
             listen_s=max(config.peer_backoff, PING_INTERVAL_S) + _LISTEN_MARGIN if mode.listens else 0.0,
             ask_s=config.peer_timeout if mode.listens else 0.0,
-            needs_init=config.founding == "init",
+            rule=founding_rule(config.founding, storage.identity.members, mode.follows_etcd),
         )
         self._poll = status_poll.StatusPoll(2 * config.peer_timeout, self._on_status)
         self._poll_at = 0.0
@@ -121,6 +124,7 @@ class Founding:
             self._poll.outcomes,
             awaits_init=identity.awaits_init,
             expects_cluster=identity.action is Action.WAIT,
+            missing_founders=identity.missing_founders,
         )
         self._wait_log.update(wait, now)
 
@@ -130,6 +134,10 @@ class Founding:
     @property
     def obstacle(self) -> str:
         return self.identity.obstacle
+
+    @property
+    def missing_founders(self) -> tuple[int, ...]:
+        return self.identity.missing_founders
 
     def permit(self) -> None:
         self.identity.permit_founding()

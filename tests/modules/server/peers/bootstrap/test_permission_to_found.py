@@ -2,7 +2,7 @@
 
 from raftkv.core.storage.interface import Identity
 from raftkv.server.peers.bootstrap.empty_member import PERMISSION_S, EmptyMember
-from raftkv.server.peers.bootstrap.types import Action, State
+from raftkv.server.peers.bootstrap.types import Action, FoundingRule, State
 from raftkv.server.peers.membership import Membership
 from raftkv.wire import raft_pb2 as wire
 
@@ -15,7 +15,7 @@ def hear(member, peer, **status):
 
 
 def member_that_hears(*peers, state=State.NEW):
-    member = EmptyMember(STORED, state, 1.0, needs_init=True)
+    member = EmptyMember(STORED, state, 1.0, FoundingRule.INIT)
     for peer in peers:
         hear(member, peer)
     return member
