@@ -4,7 +4,9 @@ import gc
 import os
 import signal
 import tempfile
+import uuid
 from collections.abc import Iterator
+from pathlib import Path
 
 import tests.support.required_packages  # noqa: F401
 
@@ -54,6 +56,23 @@ def temporary_root_of_nested_runs(tmp_path_factory: pytest.TempPathFactory) -> I
     holder = tempfile.TemporaryDirectory(dir=os.environ.get("PYTEST_DEBUG_TEMPROOT"), ignore_cleanup_errors=True)
     with holder as root, pytest.MonkeyPatch.context() as patch:
         patch.setenv("PYTEST_DEBUG_TEMPROOT", root)
+        yield
+
+
+@pytest.fixture(scope="session", autouse=True)
+def state_folders(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    """Keep the programs that tests start out of the developer's state folder."""
+    folders = tmp_path_factory.mktemp("state")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("XDG_STATE_HOME", str(folders / "shared"))
+        yield folders
+
+
+@pytest.fixture(autouse=True)
+def own_state_folder(state_folders: Path) -> Iterator[None]:
+    """Give each test its own state folder, so that no node remembers the default data directory of an earlier test."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("XDG_STATE_HOME", str(state_folders / uuid.uuid4().hex))
         yield
 
 

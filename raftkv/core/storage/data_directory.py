@@ -300,6 +300,16 @@ def read_identity(path: str | os.PathLike[str], disk: Disk = OS_DISK) -> Identit
         return None
 
 
+def has_data(path: str | os.PathLike[str]) -> bool:
+    """Whether the directory has a member's entries, or damaged files of a member. False if it can't be listed."""
+    directory = DataDirectory(os.path.abspath(path))
+    try:
+        names = directory.names()
+    except StorageError:
+        return False
+    return RECOVERY in names or (any(map(is_data, names)) and not directory.is_empty())
+
+
 class NoStoppedNode(StorageError):
     """The path is not the data directory of a stopped node. This does not mean that its files are damaged."""
 

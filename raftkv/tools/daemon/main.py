@@ -61,8 +61,10 @@ from raftkv.tools.console.startup import (
     missing_package,
     require_packages_of_node,
 )
+from raftkv.tools.daemon import unused_password
 from raftkv.tools.daemon.arguments import AUTO, id_by_host_name, parse_arguments
 from raftkv.tools.daemon.check import check_start, identity_at_start, size_warnings
+from raftkv.tools.daemon.default_directory import DefaultDirectory
 from raftkv.tools.daemon.etcd_flags import etcd_variables
 from raftkv.tools.daemon.health import check_health
 from raftkv.tools.daemon.node_log import JsonLog, Output, TextLog, is_journal, print_error
@@ -83,7 +85,6 @@ _QUIET_SEARCH_S: Final = 3.0
 _CATCH_UP_S: Final = 1.0
 """How long a started node waits before it imports its remaining modules, so that the imports do not slow its
 catch-up."""
-_PASSWORD_CHECK_S: Final = 1.0
 _SPARE_DESCRIPTORS: Final = 8
 """The number of file descriptors that are reserved for the node's files, since connections may use up all others.
 Writing a vote takes two."""
@@ -154,6 +155,9 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
             check_members_can_connect(config, tls)
         check_fallbacks(config, tls)
         require_packages_of_node(has_tls=tls is not None)
+        default = None if arguments.data_dir else DefaultDirectory(default_directory(arguments.id), given)
+        if default is not None:
+            default.check()
         if is_check:
             refuse_fallbacks()
             members = members and _as_known(members, known, directory)
@@ -185,6 +189,7 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
         )
         with _explaining_search(start, node_log, arguments.log_level):
             place = locate(start)
+        start = unused_password.forbid_founding(start, place)
         node, notes = build_node(start, place, fail, page_checks, _ReplayProgress(node_log), node_log.note)
     except CannotListen as error:
         is_elsewhere = getattr(error.__cause__, "errno", 0) == errno.EADDRNOTAVAIL and not config.listen
@@ -205,6 +210,8 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
         return _exit_status(2 if isinstance(error, ConfigError) else _status_after(error), node_log)
     except Exception as error:
         fail(error)
+    if default is not None:
+        default.remember()
     signals.is_starting = False
     _tune_garbage_collection()
     reserve_pools()
@@ -225,7 +232,7 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
     program.started(node)
     if not signals.received.wait(_CATCH_UP_S):
         node.apis.import_deferred()
-    _warn_of_unused_password(node, signals.received)
+    unused_password.warn_while_open(node, signals.received)
     signals.received.wait()
     manager.tell("STOPPING=1")
     node.decline_leadership()
@@ -234,22 +241,6 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
     node.stop()
     log.info("stopped")
     return _exit_status(0, node_log)
-
-
-def _warn_of_unused_password(node: NodeRuntime, stopping: threading.Event) -> None:
-    """If the node was given a password, as other databases' images expect, warn once that it has no effect. This blocks
-    until the node serves without authentication, or stops: a member that is catching up does not know the users yet."""
-    variable = next(filter(os.environ.get, ("RAFTKV_PASSWORD", "RAFTKV_PASSWORD_FILE")), None)
-    if variable is None:
-        return
-    while not (node.server.serving_state.is_serving and node.server.callers.is_open):
-        if stopping.wait(_PASSWORD_CHECK_S):
-            return
-    log.warning(
-        "%s does not protect this node: only clients read that variable, and authentication is off; to require a "
-        "password, add users and run AUTH ON in the client",
-        variable,
-    )
 
 
 def _exit_status(status: int, node_log: TextLog) -> int:
@@ -267,9 +258,13 @@ def _exit_status(status: int, node_log: TextLog) -> int:
 def _check(program: NodeProgram, start: Start) -> int:
     """Handle --check. Raises ConfigError or StorageError."""
     check_start(start)
+    # Only the other founders know whether the cluster exists, and --check asks nobody.
+    refusal = unused_password.founding_refusal(start)
+    if refusal and len(start.founders or ()) == 1:
+        raise ConfigError(refusal)
     tls_warnings = start.tls.warnings if start.tls else ()
     of_sizes = *container_warnings(start.config), *size_warnings(start)
-    for warning in (*program.warnings, *unusual(start.config), *of_sizes, *tls_warnings):
+    for warning in (*program.warnings, *unusual(start.config), *of_sizes, *tls_warnings, *filter(None, [refusal])):
         print(f"{program.name}: warning: {warning}", file=sys.stderr)
     # This is normal before a first start, but before a restart it means a mistyped path or a missing mount.
     no_data = "" if start.known else f", but finds no member's data in {os.path.abspath(start.directory)}"

@@ -16,11 +16,13 @@ from pathlib import Path
 from typing import Final
 
 from raftkv.client import arguments as client_arguments
+from raftkv.core.storage.interface import StorageError
 from raftkv.server.config import load_config
 from raftkv.tools.console.arguments import Parser, default_directory, path, program_name
 from raftkv.tools.console.program import Failed, exit_status
 from raftkv.tools.console.startup import flush_or_discard_output, handle_stop_signals
 from raftkv.tools.daemon.arguments import LOG_LEVELS
+from raftkv.tools.daemon.default_directory import DefaultDirectory
 from raftkv.tools.local.launcher import Launcher, Program
 from raftkv.tools.local.process import SIGCONT, NodeProcess, Process
 
@@ -40,16 +42,19 @@ def main(argv: Sequence[str]) -> int:
 def _run(arguments: argparse.Namespace, signals: Sequence[int]) -> int:
     load_config(arguments.config, os.environ)  # else each node would print the same error
     try:
+        if arguments.default is not None:
+            arguments.default.check()
         with closing(Launcher("raftkv.tools.daemon.main")) as launcher:
             return _serve(launcher, arguments, signals)
-    except (OSError, RuntimeError) as error:
+    except (OSError, RuntimeError, StorageError) as error:
         raise Failed(str(error)) from None
     finally:
         flush_or_discard_output()
 
 
 def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
-    """Parse the command line, and add `addresses` and the default `data_dir`. Raises WrongUsage."""
+    """Parse the command line, and add `addresses`. If it names no `data_dir`, add that and its `DefaultDirectory` as
+    `default`. Raises WrongUsage."""
     host, _, port = client_arguments.DEFAULT_ADDRESS.rpartition(":")
     parser = Parser(
         prog=program,
@@ -92,14 +97,22 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
     # as in start_cluster.sh.
     suffix = "" if arguments.port == int(port) else f"-{arguments.port}"
     usual = default_directory(1) if size == 1 else Path("data", f"cluster-{size}")
-    arguments.data_dir = arguments.data_dir or Path(f"{usual}{suffix}")
+    arguments.default = None
+    if not arguments.data_dir:
+        arguments.data_dir = Path(f"{usual}{suffix}")
+        members = dict(enumerate(arguments.addresses, 1))
+        arguments.default = DefaultDirectory(arguments.data_dir, members, [_subfolder(id, size) for id in members])
     return arguments
+
+
+def _subfolder(id: int, size: int) -> str:
+    """Return where a node of a cluster of this size keeps its files, within the program's data directory."""
+    return f"node-{id}" if size > 1 else "."
 
 
 class _ServedNode(NodeProcess):
     def __init__(self, launcher: Launcher, id: int, arguments: argparse.Namespace) -> None:
-        data_dir = arguments.data_dir / f"node-{id}" if arguments.nodes > 1 else arguments.data_dir
-        super().__init__(id, arguments.addresses[id - 1], data_dir)
+        super().__init__(id, arguments.addresses[id - 1], arguments.data_dir / _subfolder(id, arguments.nodes))
         self._output_file = launcher.directory / f"{id}.out"
         self.log_file = Path(os.devnull)
         self._launcher = launcher
@@ -124,6 +137,8 @@ def _serve(launcher: Launcher, arguments: argparse.Namespace, signals: Sequence[
                 return 2 if node.exit_status == 2 else 1  # the node has printed the reason
             with suppress(OSError):  # a closed pipe must not stop the nodes
                 print(node.output, end="", flush=True)
+        if arguments.default is not None:
+            arguments.default.remember()
         first = arguments.addresses[0]
         has_variable = os.environ.get("RAFTKV_PROFILE") or os.environ.get("RAFTKV_URL")
         is_default = first == client_arguments.DEFAULT_ADDRESS and not has_variable

@@ -8,7 +8,6 @@ prompt_toolkit takes long to import.
 import os
 from collections.abc import Iterable
 from contextlib import suppress
-from pathlib import Path
 from typing import Final
 
 from prompt_toolkit import PromptSession
@@ -20,6 +19,7 @@ from prompt_toolkit.shortcuts import CompleteStyle
 
 from raftkv.client.client import ClusterMember, NodeStatus
 from raftkv.client.keys.entries import Entry
+from raftkv.tools.console.state_folder import state_folder
 from raftkv.tools.console.words import needs_quotes, to_text
 from raftkv.tools.shell.command_table import COMMANDS, ParsedCommand, find
 from raftkv.tools.shell.commands.users import has_password
@@ -155,10 +155,8 @@ def _history() -> History:
 
     Only its owner may read the file, since it contains values.
     """
-    state = os.environ.get("XDG_STATE_HOME", "")
     try:
-        base = Path(state) if os.path.isabs(state) else Path.home() / ".local" / "state"
-        path = base / "raftkv" / "history"
+        path = state_folder() / "history"
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         os.close(os.open(path, os.O_RDWR | os.O_CREAT, 0o600))
     except OSError, RuntimeError:

@@ -42,6 +42,7 @@ def decide_start(stored: Identity | None, is_empty: bool, command: CommandLine, 
         return _place_of_founder(command, founders, _ask_founders(command, founders, peers), peers)
     if founders is None or not stored.members or is_former_list(stored, founders):
         return _join(stored, is_empty, command, peers)
+    may_found = is_empty and not stored.cluster_id
     if is_empty:
         command = replace(command, callers=stored.former_peers)
         statuses = _ask_founders(command, founders, peers)
@@ -49,7 +50,8 @@ def decide_start(stored: Identity | None, is_empty: bool, command: CommandLine, 
             place = _place_of_founder(command, founders, statuses, peers)
             if place.founders is None and is_another_place(stored, place.cluster_id, place.joined):
                 return place
-    action = Action.FOUND if is_empty and not stored.cluster_id else Action.SERVE
+            may_found = may_found and place.action is Action.FOUND
+    action = Action.FOUND if may_found else Action.SERVE
     return Place(stored.address or founders[member], founders=founders, action=action)
 
 

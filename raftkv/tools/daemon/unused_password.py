@@ -1,0 +1,77 @@
+"""Handles a node that is given RAFTKV_PASSWORD, as the images of other databases expect.
+
+Only clients read that variable, so a new cluster would serve without a password. Such a node founds no cluster that
+other machines can reach. In a cluster that exists it only warns, since a refusal would be an outage.
+"""
+
+import logging
+import os
+import threading
+from dataclasses import replace
+from typing import Final
+
+from raftkv.common.protocol.addresses import is_loopback
+from raftkv.common.rpc.sockets.ports import Audience
+from raftkv.core.storage.data_directory import has_data
+from raftkv.core.storage.replacement import was_replaced
+from raftkv.server.config import ConfigError
+from raftkv.server.node.node import NodeRuntime
+from raftkv.server.node.ports import plan_ports
+from raftkv.server.node.startup import Start
+from raftkv.server.peers.bootstrap.types import Action, Place, State
+
+log = logging.getLogger("raftkv")
+
+_CHECK_S: Final = 1.0
+
+
+def forbid_founding(start: Start, place: Place) -> Start:
+    """Return the start of a node that founds no cluster later either, if it has a password that forbids that. Raises
+    ConfigError if the node is about to found one."""
+    if not (refusal := founding_refusal(start)):
+        return start
+    if place.action is Action.FOUND:
+        raise ConfigError(refusal)
+    return replace(start, state=State.JOIN)
+
+
+def founding_refusal(start: Start) -> str:
+    """Return why this empty founder may not found a cluster; empty if it may, or is no empty founder. Raises
+    ConfigError."""
+    variable = _variable()
+    if not variable or start.founders is None or start.config.founding == "init" or _is_on_loopback(start):
+        return ""
+    if has_data(start.directory) or was_replaced(start.directory):
+        return ""
+    return (
+        f"{variable} sets no password, since only clients read it, so this node starts no new cluster; unset it, and "
+        "then add users and run AUTH ON in the client, or use `raftkv setup`"
+    )
+
+
+def warn_while_open(node: NodeRuntime, stopping: threading.Event) -> None:
+    """If the node was given a password, warn once that it has no effect. This blocks until the node serves without
+    authentication, or stops: a member that is catching up does not know the users yet."""
+    if not (variable := _variable()):
+        return
+    while not (node.server.serving_state.is_serving and node.server.callers.is_open):
+        if stopping.wait(_CHECK_S):
+            return
+    log.warning(
+        "%s does not protect this node: only clients read that variable, and authentication is off; to require a "
+        "password, add users and run AUTH ON in the client",
+        variable,
+    )
+
+
+def _variable() -> str:
+    return next(filter(os.environ.get, ("RAFTKV_PASSWORD", "RAFTKV_PASSWORD_FILE")), "")
+
+
+def _is_on_loopback(start: Start) -> bool:
+    """Whether all founders are on loopback, and this node serves keys nowhere else. A node in a container often has the
+    address localhost, but listens on all addresses."""
+    founders = start.founders or {}
+    ports = plan_ports(start.config, founders.get(start.id, ""))
+    listened = [each.address for each, port in ports if port.audience is not Audience.MONITORING and not each.is_unix]
+    return all(map(is_loopback, (*founders.values(), *listened, *filter(None, [start.config.http_listen]))))
