@@ -18,7 +18,7 @@ from raftkv.server.config import ConfigError
 from raftkv.server.node.node import NodeRuntime
 from raftkv.server.node.ports import plan_ports
 from raftkv.server.node.startup import Start
-from raftkv.server.peers.bootstrap.types import Action, Place, State
+from raftkv.server.peers.bootstrap.types import Action, CannotJoin, Place, State
 
 log = logging.getLogger("raftkv")
 
@@ -27,12 +27,15 @@ _CHECK_S: Final = 1.0
 
 def forbid_founding(start: Start, place: Place) -> Start:
     """Return the start of a node that founds no cluster later either, if it has a password that forbids that. Raises
-    ConfigError if the node is about to found one."""
+    ConfigError or CannotJoin if the node is about to found one."""
     if not (refusal := founding_refusal(start)):
         return start
-    if place.action is Action.FOUND:
+    if place.action is not Action.FOUND:
+        return replace(start, state=State.JOIN)
+    if len(start.founders or ()) == 1:
         raise ConfigError(refusal)
-    return replace(start, state=State.JOIN)
+    # The cluster may exist while its other members are still booting, so a service manager has to try again.
+    raise CannotJoin(f"no other founder reports a cluster, and {refusal}")
 
 
 def founding_refusal(start: Start) -> str:

@@ -231,7 +231,7 @@ def _report_or_act(arguments: argparse.Namespace, node: _Node, lock: DirectoryLo
         plan = _plan_setting_aside(node, old, peers)
     else:
         plan = _plan_recovery(arguments, node, old, peers, config)
-    warnings = [*_warn_of_founding(arguments, node)] if config.founding == "auto" else []
+    warnings = [*_warn_of_founding(arguments, node)] if config.founding != "init" else []
     if tls_problem:
         warnings.append(f"warning: {_UNUSABLE_TLS}: {tls_problem}")
     details = plan.details, old.identity and old.identity.incarnation

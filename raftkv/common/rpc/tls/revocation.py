@@ -39,7 +39,8 @@ def read_revoked(file: PemFile) -> frozenset[int]:
     """The serial numbers in all lists of the file. Raises TlsError."""
     data = read(file)
     try:
-        blocks = re.findall(_BEGIN + rb"([^-]*)-----END X509 CRL-----", data)
+        # Headers such as "Comment: ..." may stand before the Base64 (RFC 1421).
+        blocks = re.findall(_BEGIN + rb"\s*(?:[\w-]+:.*\n)*([^-]*)-----END X509 CRL-----", data)
         if len(blocks) != data.count(_BEGIN):
             raise ValueError("the last list is incomplete")
         lists = [*map(a2b_base64, blocks)] or [data]

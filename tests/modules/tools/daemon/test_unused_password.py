@@ -72,6 +72,15 @@ def test_first_start_and_its_check_are_refused_in_one_line_and_leave_no_director
 
 
 @slow_test
+def test_empty_member_whose_peers_are_down_ends_with_the_status_after_which_systemd_restarts_it(tmp_path):
+    with Cluster(tmp_path, 3) as cluster:
+        cluster.environment["RAFTKV_PASSWORD"] = "s3cret"
+        refused = run(cluster[1].command(*exposed(cluster[1])), tmp_path, env=cluster.environment)
+        assert refused.status == 1
+        assert "no other founder reports a cluster, and RAFTKV_PASSWORD sets no password" in refused.stderr
+
+
+@slow_test
 def test_members_of_a_cluster_that_exists_start_with_their_data_or_without(tmp_path):
     with Cluster(tmp_path, 3, is_forked=True) as cluster:
         cluster.start()

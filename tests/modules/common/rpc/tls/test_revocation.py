@@ -32,6 +32,10 @@ def test_all_serial_numbers_are_read(read, serials, encoding, year):
     assert read(list_of(serials, encoding, year)) == serials
 
 
+def test_list_may_have_headers(read):
+    assert read(list_of([7], Encoding.PEM).replace(b"-----\n", b"-----\nComment: made-by hand\n\n", 1)) == {7}
+
+
 def test_lists_may_be_joined_with_other_text_and_have_any_line_ends(read):
     data = b"a comment\n" + list_of([1], Encoding.PEM) + CA.certificate_pem() + list_of([2], Encoding.PEM)
     assert read(data.replace(b"\n", b"\r\n")) == {1, 2}
