@@ -34,6 +34,7 @@ def set_up_with_app(*options):
     set_up(DIR, *HOSTS, *options)
     write_description(ADMIN, cluster := replace(read_description(ADMIN), cluster_id="ab" * 16))
     write_profile(DIR / "apps/shop", "shop", cluster.client_addresses, read_ca(ADMIN))
+    (DIR / "apps/shop/crl.pem").write_bytes((ADMIN / "crl.pem").read_bytes())  # as `app add` does
 
 
 def config_of(machine):
