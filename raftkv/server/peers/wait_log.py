@@ -23,7 +23,7 @@ _QUIET_S: Final = 5.0
 _REPEAT_S: Final = 60.0
 _IF_FOUNDER_IS_MISSING: Final = (
     "if the cluster has run before, check this node's data directory, whose disk may not be mounted; otherwise start "
-    "the missing nodes, or begin without them by setting FOUNDING = majority on the others"
+    "the missing nodes, or begin without them by setting FOUNDING = majority on all that run"
 )
 
 

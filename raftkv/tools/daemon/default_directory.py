@@ -38,13 +38,15 @@ class DefaultDirectory:
         if former is not None and not self._has_data(self._path) and self._has_data(former):
             raise StorageError(
                 f"{self._path} has no data in this working directory, but this command has data in {former}",
-                f"to use that data, add --data-dir {shell.quote(str(former))}; to begin an empty directory here, add "
-                f"--data-dir {shell.quote(str(self._path))}",
+                f"to use that data, add --data-dir {shell.quote(str(former))}; "
+                f"to abandon it and begin an empty directory here, add --data-dir {shell.quote(str(self._path))}",
             )
 
-    def remember(self) -> None:
-        """Record this directory, unless the state folder cannot be written. Call this once the node runs in it, so that
-        a failed start replaces no record."""
+    def remember(self, used: str | Path) -> None:
+        """Record this directory if the node uses it, also by the option that `check` advises, and if the state folder
+        can be written. Call this once the node runs, so that a failed start replaces no record."""
+        if Path(used) != self._path:
+            return
         with suppress(OSError, RuntimeError, StorageError):
             if (path := self._path.absolute()) != self._remembered():
                 record = self._record()

@@ -155,8 +155,8 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
             check_members_can_connect(config, tls)
         check_fallbacks(config, tls)
         require_packages_of_node(has_tls=tls is not None)
-        default = None if arguments.data_dir else DefaultDirectory(default_directory(arguments.id), given)
-        if default is not None:
+        default = DefaultDirectory(default_directory(arguments.id), given)
+        if not arguments.data_dir:
             default.check()
         if is_check:
             refuse_fallbacks()
@@ -210,8 +210,7 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
         return _exit_status(2 if isinstance(error, ConfigError) else _status_after(error), node_log)
     except Exception as error:
         fail(error)
-    if default is not None:
-        default.remember()
+    default.remember(directory)
     signals.is_starting = False
     _tune_garbage_collection()
     reserve_pools()

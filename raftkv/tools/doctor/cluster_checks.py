@@ -42,7 +42,7 @@ def check_founding(view: ExaminedCluster) -> Iterator[Finding]:
         advice = (
             "If the cluster has run before, check the data directories of the members that respond: their disks may "
             "not be mounted. Otherwise start the missing members, and check that the others can reach them. To begin "
-            "without them, set FOUNDING = majority on the others."
+            "without them, set FOUNDING = majority on all that run."
         )
         yield Finding.of("not_founded", problem, advice, missing)
     elif view.leader is not None and view.leader.reply.examination.awaits_users:

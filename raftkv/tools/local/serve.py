@@ -42,7 +42,7 @@ def main(argv: Sequence[str]) -> int:
 def _run(arguments: argparse.Namespace, signals: Sequence[int]) -> int:
     load_config(arguments.config, os.environ)  # else each node would print the same error
     try:
-        if arguments.default is not None:
+        if not arguments.names_directory:
             arguments.default.check()
         with closing(Launcher("raftkv.tools.daemon.main")) as launcher:
             return _serve(launcher, arguments, signals)
@@ -53,8 +53,8 @@ def _run(arguments: argparse.Namespace, signals: Sequence[int]) -> int:
 
 
 def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
-    """Parse the command line, and add `addresses`. If it names no `data_dir`, add that and its `DefaultDirectory` as
-    `default`. Raises WrongUsage."""
+    """Parse the command line, and add `addresses`, the `DefaultDirectory` as `default`, and a `data_dir` unless it
+    `names_directory`. Raises WrongUsage."""
     host, _, port = client_arguments.DEFAULT_ADDRESS.rpartition(":")
     parser = Parser(
         prog=program,
@@ -97,11 +97,11 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
     # as in start_cluster.sh.
     suffix = "" if arguments.port == int(port) else f"-{arguments.port}"
     usual = default_directory(1) if size == 1 else Path("data", f"cluster-{size}")
-    arguments.default = None
-    if not arguments.data_dir:
-        arguments.data_dir = Path(f"{usual}{suffix}")
-        members = dict(enumerate(arguments.addresses, 1))
-        arguments.default = DefaultDirectory(arguments.data_dir, members, [_subfolder(id, size) for id in members])
+    default = Path(f"{usual}{suffix}")
+    members = dict(enumerate(arguments.addresses, 1))
+    arguments.default = DefaultDirectory(default, members, [_subfolder(id, size) for id in members])
+    arguments.names_directory = bool(arguments.data_dir)
+    arguments.data_dir = arguments.data_dir or default
     return arguments
 
 
@@ -137,8 +137,7 @@ def _serve(launcher: Launcher, arguments: argparse.Namespace, signals: Sequence[
                 return 2 if node.exit_status == 2 else 1  # the node has printed the reason
             with suppress(OSError):  # a closed pipe must not stop the nodes
                 print(node.output, end="", flush=True)
-        if arguments.default is not None:
-            arguments.default.remember()
+        arguments.default.remember(arguments.data_dir)
         first = arguments.addresses[0]
         has_variable = os.environ.get("RAFTKV_PROFILE") or os.environ.get("RAFTKV_URL")
         is_default = first == client_arguments.DEFAULT_ADDRESS and not has_variable

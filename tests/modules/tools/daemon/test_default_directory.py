@@ -31,7 +31,7 @@ def former(tmp_path, monkeypatch):
         (tmp_path / name).mkdir()
     monkeypatch.chdir(tmp_path / "first")
     write_data(DEFAULT)
-    DefaultDirectory(DEFAULT, MEMBERS).remember()
+    DefaultDirectory(DEFAULT, MEMBERS).remember(DEFAULT)
     monkeypatch.chdir(tmp_path / "second")
     return tmp_path / "first" / DEFAULT
 
@@ -85,7 +85,7 @@ def test_damaged_record_is_replaced(former, monkeypatch, content):
     record.write_bytes(content)
     assert not refusal()
     write_data(DEFAULT)
-    DefaultDirectory(DEFAULT, MEMBERS).remember()
+    DefaultDirectory(DEFAULT, MEMBERS).remember(DEFAULT)
     monkeypatch.chdir(former)
     assert "second" in refusal()
 
@@ -93,7 +93,7 @@ def test_damaged_record_is_replaced(former, monkeypatch, content):
 def test_check_is_skipped_if_the_state_folder_cannot_be_written(former, monkeypatch, tmp_path):
     monkeypatch.setenv("XDG_STATE_HOME", str(former / "identity"))
     write_data(DEFAULT)
-    DefaultDirectory(DEFAULT, MEMBERS).remember()
+    DefaultDirectory(DEFAULT, MEMBERS).remember(DEFAULT)
     monkeypatch.chdir(tmp_path)
     assert not refusal()
 
@@ -136,6 +136,7 @@ def test_start_from_another_working_directory_is_refused_and_both_ways_on_work(t
     with running([*command, *afresh], second, address) as client:
         assert client.get("order") is None
         client.set("order", "new")
+    assert f"has data in {second}" in run(command, tmp_path).stderr
     for directory, value in (second, b"new"), (first, b"paid"):
         with running(command, directory, address) as client:
             assert client.get("order") == value
