@@ -26,7 +26,7 @@ def notified():
 @slow_test
 def test_node_reports_its_start_its_heartbeat_and_its_stop(notified, tmp_path):
     environment = {"NOTIFY_SOCKET": notified.getsockname(), "WATCHDOG_USEC": "200000"}
-    words = [sys.executable, str(ROOT / "raft_node.py"), "1", f"127.0.0.1:{free_port()}"]
+    words = [sys.executable, str(ROOT / "raft_node.py"), "1", f"127.0.0.1:{free_port()}", "--data-dir", "node"]
     with subprocess.Popen(words, cwd=tmp_path, env=environment, stderr=subprocess.DEVNULL) as node:
         assert [notified.recv(100) for _ in range(3)] == [b"READY=1", b"WATCHDOG=1", b"WATCHDOG=1"]
         node.send_signal(signal.SIGTERM)
