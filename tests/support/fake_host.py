@@ -100,6 +100,7 @@ class FakeHost:
         self.leader_id = 1
         self.term = 1
         self.has_lease = False
+        self.founding = SimpleNamespace(missing_founders=())
         self.etcd_api_enabled = False
         self.guesses_space = True
         self.submit_instead: Callable[[Input], None] | None = None

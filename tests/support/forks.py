@@ -36,7 +36,8 @@ class Fork(Program):
 
 @cache
 def _launcher() -> Launcher:
-    prompt = "prompt_toolkit.shortcuts", "rich.console", "rich.table"  # which the client imports when it needs them
-    started = Launcher("raftkv.tools.daemon.main", "raftkv.tools.shell.main", "raftkv.tools.datadir.dump", *prompt)
+    lazy = ["prompt_toolkit.shortcuts", "rich.console", "rich.table"]  # which the client imports when it needs them
+    lazy += ["raftkv.tools.doctor.diagnosis", "raftkv.tools.shell.commands.exports"]
+    started = Launcher("raftkv.tools.daemon.main", "raftkv.tools.shell.main", "raftkv.tools.datadir.dump", *lazy)
     atexit.register(started.close)
     return started

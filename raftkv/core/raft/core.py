@@ -339,6 +339,10 @@ class Raft(Member):
         leader."""
         self.awaits_founders = awaits
 
+    def note_wall_time(self, wall_time: float) -> None:
+        """Give the wall clock's time, which can end this member's own lease. Call this before each `read`."""
+        self.wall_time = wall_time
+
     def expect_cluster(self, exists: bool) -> None:
         """Say whether a cluster may exist already. While it may, a member with an empty log neither stands for election
         nor votes for an empty candidate. An election that it has begun ends."""

@@ -279,7 +279,7 @@ class Replica:
         only messages for which `Raft.can_wait` is true."""
         if now >= self._wall_time_due:
             self._wall_time_due = now + _WALL_TIME_INTERVAL_S
-            self.raft.wall_time = self.wall_time()
+            self.raft.note_wall_time(self.wall_time())
         for item in inputs:
             process = _PROCESSED_BY.get(type(item))
             if process is None:
@@ -299,7 +299,7 @@ class Replica:
 
     def heartbeat_during_apply(self, heartbeats: list[AppendEntries], now: float) -> None:
         """Process inputs for which `Raft.is_heartbeat` is true, and send heartbeats, in a pause of a long round."""
-        self.raft.wall_time = self.wall_time()
+        self.raft.note_wall_time(self.wall_time())
         self._send_all(self.raft.heartbeat_during_apply(heartbeats, now))
 
     def _process_housekeeping(self, item: Housekeeping, now: float) -> None:
@@ -361,7 +361,7 @@ class Replica:
     def _process_query(self, query: Query, now: float) -> None:
         token = self._next_token
         self._next_token += 1
-        self.raft.wall_time = self.wall_time()
+        self.raft.note_wall_time(self.wall_time())
         self.raft.read(token, now, query.confirmed_in)
         self._readers[token] = query
 

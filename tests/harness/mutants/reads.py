@@ -140,7 +140,7 @@ READS = [
     ),
     Mutant(
         "a query uses the wall time of the last round",
-        (Patch(_REPLICA, "Replica._process_query", "self.raft.wall_time = self.wall_time()", "pass"),),
+        (Patch(_REPLICA, "Replica._process_query", "self.raft.note_wall_time(self.wall_time())", "pass"),),
         _WALL_CLOCK,
     ),
     Mutant(

@@ -1,5 +1,6 @@
 """A new cluster's writes wait until its history has begun."""
 
+from functools import partial
 from unittest import mock
 
 import pytest
@@ -14,7 +15,7 @@ from tests.support.request_machine import SETTINGS
 
 
 def new_leader(size):
-    with mock.patch.object(lone_replica, "Replica", lambda *arguments: Replica(*arguments, expects_history=True)):
+    with mock.patch.object(lone_replica, "Replica", partial(Replica, expects_history=True)):
         return lone_replica.leading(size=size)
 
 
