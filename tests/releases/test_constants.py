@@ -8,6 +8,7 @@ import pytest
 from tests.support.releases import LAST_RELEASE, ROOT, program_of, sources_of
 
 HARMLESS = {
+    "common/protocol/key_ranges.py: LARGE_DELETION": "only decides about warnings; the state machine never used it",
     "common/protocol/versions.py: OLDEST_PEER_VERSION": "only decides which version a leader proposes without reports",
 }
 """The constants that differ from the last release's, each with the reason why no result and no replicated state depends

@@ -8,12 +8,12 @@ higher one. All members must use the same numbers.
 from typing import Final
 
 from raftkv.common.protocol import errors
-from raftkv.common.protocol.key_ranges import quoted
 from raftkv.common.protocol.operations import FOR_LOCKS, Fields
 from raftkv.common.protocol.spared_keys import SPARED_KINDS
 from raftkv.common.protocol.versions import QUOTAS_VERSION
 from raftkv.common.system.units import show_bytes
 from raftkv.core.state.quotas.quota import PrefixQuota
+from raftkv.core.state.quotas.quoting import quoted
 from raftkv.core.state.quotas.table import LimitedStore
 from raftkv.core.state.record import DEADLINE_BYTES, KEY_OVERHEAD_BYTES, count_state_bytes, size_of
 

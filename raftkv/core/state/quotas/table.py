@@ -12,13 +12,13 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final, Protocol
 
 from raftkv.common.protocol import errors
-from raftkv.common.protocol.key_ranges import quoted
 from raftkv.core.state.activity import Activity
 from raftkv.core.state.coordination.job_index import JobIndex
 from raftkv.core.state.copy_on_write_dict import PARTS, part_of
 from raftkv.core.state.etcd.leases import Leases
 from raftkv.core.state.pauses import let_others_run
 from raftkv.core.state.quotas.quota import PrefixQuota, QuotaRecord, are_ordinary
+from raftkv.core.state.quotas.quoting import quoted
 from raftkv.core.state.record import KEY_OVERHEAD_BYTES, size_of, size_of_all
 
 MAX_QUOTAS: Final = 1000
