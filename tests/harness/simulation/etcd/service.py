@@ -129,6 +129,7 @@ class Service:
         self.name = member.name
         self.is_over = False
         self.monitor = SimpleNamespace(describe_disk=lambda: None)  # the detection of hung disks is not simulated
+        self.founding = SimpleNamespace(missing_founders=())
         self._member = member
         self._replica = member.replica
         self._connections = connections

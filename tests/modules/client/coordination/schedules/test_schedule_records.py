@@ -10,7 +10,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime, timedelta
-from urllib.request import urlopen
+from urllib.request import Request, urlopen
 from uuid import uuid4
 
 import pytest
@@ -25,7 +25,7 @@ from raftkv.testing import RaftCluster
 from raftkv.tools.doctor.diagnosis import diagnose
 from raftkv.tools.shell.commands.locks import locks
 from raftkv.tools.shell.main import main
-from tests.modules.server.api.auth.members import members_with_users
+from tests.modules.server.api.auth.members import members_with_users, token_of
 from tests.support.long_tests import merge_test, slow_test
 from tests.support.processes import ROOT, run, wait_until
 from tests.support.programs import run_main
@@ -379,7 +379,7 @@ def test_schedule_runs_while_the_write_of_its_record_hangs(client, name, monkeyp
 
 
 @merge_test
-def test_user_sees_only_its_own_schedules_and_the_metrics_name_none():
+def test_user_sees_only_its_own_schedules_also_in_the_metrics():
     with members_with_users(1) as members:
         node = members.leader()
         address = node.host.membership.address_of(node.host.member_id)
@@ -389,6 +389,10 @@ def test_user_sees_only_its_own_schedules_and_the_metrics_name_none():
         with Client([address], user="alice", password="alice") as alice:
             assert [each.name for each in alice.schedules()] == [b"a/visible"]
         with urlopen(f"http://{address}/metrics") as response:
+            assert "raftkv_schedule_last_run_failed{" not in response.read().decode()
+        with urlopen(
+            Request(f"http://{address}/metrics", headers={"Authorization": token_of(members, "alice")})
+        ) as response:
             text = response.read().decode()
-        assert 'raftkv_schedule_last_run_failed{schedule="(others)"} 0' in text
+        assert 'raftkv_schedule_last_run_failed{schedule="a/visible"} 0' in text
         assert "hidden" not in text

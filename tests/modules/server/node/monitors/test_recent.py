@@ -67,14 +67,20 @@ def test_a_histogram_that_was_replaced_begins_anew():
     assert node.recent.durations(RECENT_S)[f"{SYNCS}_count"] == 7
 
 
+def traced_bytes():
+    """Leaves out what the threads of earlier tests allocate meanwhile."""
+    own = tracemalloc.Filter(True, __file__, all_frames=True)
+    return sum(trace.size for trace in tracemalloc.take_snapshot().filter_traces([own]).traces)
+
+
 def test_the_memory_does_not_grow_with_age():
     node = Node()
-    tracemalloc.start()
+    tracemalloc.start(10)
     try:
         node.run(4000)
-        before, _ = tracemalloc.get_traced_memory()
+        before = traced_bytes()
         node.run(12_000)
-        after, _ = tracemalloc.get_traced_memory()
+        after = traced_bytes()
     finally:
         tracemalloc.stop()
     assert after - before < 20_000

@@ -9,7 +9,7 @@ import sys
 import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from urllib.request import urlopen
+from urllib.request import Request, urlopen
 
 import pytest
 
@@ -254,7 +254,8 @@ def test_election_without_a_value_is_no_lock_once_its_lease_is_renewed(alice):
 @merge_test
 def test_metrics_time_holds_and_report_zero_for_an_emptied_queue(members, alice):
     def figures():
-        with urlopen(f"http://{address_of(members.leader())}/metrics") as response:
+        login = {"Authorization": token_of(members, "root")}
+        with urlopen(Request(f"http://{address_of(members.leader())}/metrics", headers=login)) as response:
             lines = response.read().decode().splitlines()
         return [float(line.split()[1]) for line in lines if "longest_hold" in line and not line.startswith("#")]
 
