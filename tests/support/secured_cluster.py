@@ -77,7 +77,8 @@ class SecuredNode(StandaloneNode):
         return f"node {self.id} ready on " in self.output
 
     def command(self):
-        program = self._cluster.program if self.source == ROOT else [str(self.source / "raft_node.py")]
+        door = Path(self.source, "raft_node.py")  # `source` is another release, or any value for PYTHONPATH
+        program = [str(door)] if self.source != ROOT and door.exists() else self._cluster.program
         return [sys.executable, *program]
 
     def _spawn(self, stdout, stderr):
