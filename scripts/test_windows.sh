@@ -48,9 +48,6 @@ download_python() {
     # Wine 8 does not implement what these two call. Python's `platform` and `shutil` have fallbacks for them.
     rm -f -- "$place/python/DLLs/_wmi.pyd"
     sed -i 's/hasattr(_winapi, "CopyFile2")/False/' "$place/python/Lib/shutil.py"
-    # raftkv's programs refuse this version of Python. This replaces their check, also in the tests' own environments.
-    echo 'import sys; sys.modules["raftkv.python_check"] = type(sys)("raftkv.python_check")' \
-        >"$place/python/Lib/sitecustomize.py"
 }
 
 # Linux's pip does this, since it has the network and is much faster. A test installs the wheels of grpcio-tools itself.
@@ -115,6 +112,7 @@ start_wine() {
 
 run_tests() {
     local status=0
+    cp -- tests/windows/as_python_3_15.py "$place/python/Lib/sitecustomize.py" # also for the tests' own environments
     if ! is_installed; then
         install_package
         echo "$stamp" >"$place/installed"
