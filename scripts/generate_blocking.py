@@ -3,7 +3,8 @@
 
     .venv/bin/python scripts/generate_blocking.py
 
-The section "operations" of `Client` is that of `AsyncClient` without `async` and `await`. So is that of `View`.
+The section "operations" of `Client` is that of `AsyncClient` without `async` and `await`. So are those of `View`
+and `CoordinationMethods`.
 
 Locks, leases and the like are written once, as coroutines (tasks.py). A blocking object holds its asyncio twin,
 and runs the twin's methods on the caller's thread. Such a class ends with a comment that lists these methods:
@@ -118,8 +119,8 @@ def generate() -> dict[Path, str]:
         return "\n".join([marker.string[marker.start() : marker.end(2)], *methods, "\n"])
 
     generated = {path: MARKER.sub(rest_of_class, source) for path, source in sources.items() if MARKER.search(source)}
-    views = CLIENT / "keys" / "views.py"
-    generated[views] = with_operations(sources[views], sources[views])
+    for path in (CLIENT / "keys" / "views.py", CLIENT / "coordination" / "methods.py"):
+        generated[path] = with_operations(sources[path], sources[path])
     client = CLIENT / "client.py"
     return {**generated, client: blocking_client(sources[client], sources[CLIENT / "async_client.py"])}
 

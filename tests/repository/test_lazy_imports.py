@@ -32,7 +32,9 @@ def without_effect(source):
 def test_each_listed_module_is_imported_below_the_list():
     assert "raftkv/client/client.py" in WITH_LIST
     found = {name: unused for name, source in WITH_LIST.items() if (unused := without_effect(source))}
-    assert found == {"raftkv/client/async_client.py": {"raftkv.client.portal"}}  # it shares the list of client.py
+    sharing = [found.pop(name, set()) for name, source in WITH_LIST.items() if "= LAZY_MODULES" in source]
+    assert set.intersection(*sharing) == set()
+    assert found == {}
 
 
 def test_entry_without_effect_is_noticed():
