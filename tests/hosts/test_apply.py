@@ -142,7 +142,7 @@ def test_upgrade_is_interrupted_at_each_step(cluster):
 
 
 @only_systemd
-def test_steps_of_the_manual_upgrade_the_last_release_and_go_back(cluster):
+def test_steps_of_the_manual_upgrade_the_last_release_and_refuse_the_way_back(cluster):
     cluster.set_up(program=release(LAST_RELEASE))
     gather_wheels(cluster, this_tree())
     with Writer(cluster.network):
@@ -150,12 +150,31 @@ def test_steps_of_the_manual_upgrade_the_last_release_and_go_back(cluster):
         follow(cluster, commands("upgrading.md", "Upgrade member by member"))
         assert are_new(cluster) == {True}
         processes = cluster.processes()
-        assert "1.10.0" in apply(cluster, f"--package {release(RELEASES['1.10.0']).wheel}", status=1)
+        assert "cannot go back to raftkv 2.0.0" in apply(cluster, f"--package {release(LAST_RELEASE).wheel}", status=1)
         assert cluster.processes() == processes
-        cluster.admin.run("rm -rf wheels")
-        gather_wheels(cluster, release(LAST_RELEASE))
-        assert "(downgrade)" in apply(cluster, "--package wheels")
-        assert are_new(cluster) == {False}
+
+
+def test_only_node_keeps_the_new_release_once_it_has_recorded_the_version(cluster):
+    if cluster.form == "systemd":
+        cluster.set_up(size=1, program=release(LAST_RELEASE))
+        gather_wheels(cluster, this_tree())
+        options, image = "--package wheels", ""
+    else:
+        cluster.set_up(size=1, is_old=True)
+        options, image = "", f"--image {IMAGE}"
+    cluster.call("SET before kept")
+    cluster.admin.use(None)
+    cluster.admin.run(f"raftkv setup cluster {image}")
+    set_common(cluster, PORT_OF_SSH)  # the new release does not get as far as leading
+    assert "was rolled back" in apply(cluster, options, status=1)
+    set_common(cluster, "RAFTKV_CLIENT_LISTEN=:2397")  # it leads, but nobody can ask it
+    assert "keeps its new version" in apply(cluster, options, status=1)
+    set_common(cluster)
+    assert "run the machine's install.sh" in apply(cluster, options, status=1)
+    cluster.admin.run("raftkv setup cluster")
+    cluster.install()
+    cluster[1].run("raftkv-machine restart")
+    assert cluster.call("GET before").strip() == "kept"
 
 
 @only_systemd

@@ -116,7 +116,7 @@ def test_doctor_of_each_version_finds_no_difference_in_the_settings(cluster, cli
     report = run([sys.executable, str(program), *cluster.addresses, "--json", "DOCTOR"], cluster.directory, 120).stdout
     assert "the versions differ" in report
     assert " differs: " not in report
-    assert "go back" not in report
+    assert ("none can go back to 2.0.0" in report) == (leader == OLD)
 
 
 @pytest.mark.parametrize("leader", [OLD, NEW])

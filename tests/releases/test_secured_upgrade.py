@@ -11,7 +11,7 @@ from raftkv.wire.etcd.rpc_pb2 import HashKVRequest, HashKVResponse
 from tests.releases.workers import PREFIXES, Workers
 from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, unexpected_in, wait_until
-from tests.support.releases import LAST_RELEASE, RELEASES, program_of
+from tests.support.releases import LAST_RELEASE, program_of
 from tests.support.rolling import has_caught_up, takes_over
 from tests.support.secured_cluster import SecuredCluster
 from tests.support.settings import STEADY
@@ -86,11 +86,12 @@ def test_secured_cluster_is_upgraded_under_load_and_keeps_its_rights(tmp_path):
                     check_service()
 
             check_service()
-            roll_out(ROOT, cluster.leader_first())
-            roll_out(released, cluster.leader_first())  # both have the same version of the state machine
+            all_but_one = [*cluster.leader_first()][:2]
+            roll_out(ROOT, all_but_one)
+            roll_out(released, all_but_one)  # the way back is open until the last member is upgraded
             assert {node.status(60).version for node in cluster.nodes} == {version}
             roll_out(ROOT, cluster.leader_first())
-            wait_until(lambda: cluster.leader().status(60).state_version == STATE_VERSION, "the version is known", 60)
+            wait_until(lambda: cluster.leader().status(60).state_version == STATE_VERSION, "the version has risen", 60)
             check_service()
             assert {node.status(60).version for node in cluster.nodes} == {__version__}
             workers.stop_and_check()
@@ -109,10 +110,9 @@ def recover(node, option):
 
 
 @slow_test
-def test_upgraded_cluster_goes_back_with_the_backup_from_before_the_upgrade(tmp_path, monkeypatch):
-    """These are the steps of "Go back to a release before 2.0.0" in the manual."""
-    monkeypatch.setattr("raftkv.client.discovery.search.is_too_old", lambda _: False)  # these calls work there
-    released = program_of(RELEASES["1.10.0"], tmp_path / "released").parent
+def test_upgraded_cluster_goes_back_with_the_backup_from_before_the_upgrade(tmp_path):
+    """These are the steps of "Go back to the earlier release" in the manual."""
+    released = program_of(LAST_RELEASE, tmp_path / "released").parent
     with SecuredCluster(tmp_path / "cluster") as cluster:
         first, *others = cluster.nodes
         for node in cluster.nodes:

@@ -13,7 +13,10 @@ from tests.releases.definitions import checksum, definitions_of, state_machine_i
 from tests.releases.test_constants import constants_of
 from tests.support.releases import LAST_RELEASE, ROOT, program_of, sources_of
 
-HARMLESS = {"common/protocol/key_ranges.py: quoted ee87499c": "the quotas use the released code, in quoting.py"}
+HARMLESS = {
+    "common/protocol/key_ranges.py: quoted ee87499c": "the quotas use the released code, in quoting.py",
+    "common/protocol/versions.py: STATE_VERSION b4b77827": "a leader records a version only once all members have it",
+}
 """The definitions that differ from the last release's, each with one line on why no replica can diverge, such as
 `"core/state/sorting.py: is_unsorted 1a2b3c4d": "only decides when the keys are sorted"`. The test prints the key. It
 ends with a checksum, so that a reason does not cover later changes. Empty this when `LAST_RELEASE` changes."""

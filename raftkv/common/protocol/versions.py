@@ -6,6 +6,7 @@
     9   raftkv 1.2.0: deadlines, quotas, priorities and expiry of jobs, and entries that several sessions share
     10  raftkv 1.3.0: the deadlines' clock tells a correction of the wall clocks from an outage
     11  raftkv 2.0.0: ordering keys and pauses of queues; a name is either a plain lock or a shared one
+    12  raftkv 3.0.0: writes that a lock guards; started jobs; limits and kept results of queues; takes by prefix
 
 A new operation raises the version by its row in operations.py.
 
@@ -36,9 +37,13 @@ QUOTAS_VERSION: Final = 9
 CORRECTIONS_VERSION: Final = 10
 ORDER_VERSION: Final = 11
 LOCK_KINDS_VERSION: Final = 11
-STATE_VERSION: Final = max(CORRECTIONS_VERSION, *(row.version for row in OPERATIONS.values()))
+GUARDS_VERSION: Final = 12
+STARTED_VERSION: Final = 12
+LIMITS_VERSION: Final = 12
+_VERSIONS_OF_EFFECTS: Final = (CORRECTIONS_VERSION, LIMITS_VERSION, *(row.version for row in OPERATIONS.values()))
+STATE_VERSION: Final = max(_VERSIONS_OF_EFFECTS)
 """The latest version that this program can apply."""
-_FIRST_RELEASES: Final = {11: "2.0.0"}
+_FIRST_RELEASES: Final = {11: "2.0.0", 12: "3.0.0"}
 """For each version from OLDEST_PEER_VERSION on, the first release that can apply it."""
 
 WAY_FORWARD: Final = f"upgrade all members to {OLDEST_PEER_RELEASE} first, or to {__version__} while all are stopped"
@@ -88,8 +93,7 @@ def cluster_supports(version: int, recorded: int, reported: Iterable[int]) -> bo
 def version_of_operations(recorded: int) -> int:
     """Return the lowest version that a member needs to apply all operations and clock entries that a log may contain if
     its recorded version is `recorded`."""
-    versions = [CORRECTIONS_VERSION, *(row.version for row in OPERATIONS.values())]
-    return max((version for version in versions if version <= recorded), default=0)
+    return max((version for version in _VERSIONS_OF_EFFECTS if version <= recorded), default=0)
 
 
 ETCD_VERSION: Final = "3.6.8"

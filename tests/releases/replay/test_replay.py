@@ -86,7 +86,7 @@ def contribute_pauses(project, version):
     edit(
         project / "raftkv/common/protocol/versions.py",
         "STATE_VERSION: Final = max(",
-        f"STATE_VERSION = max({version}, ",
+        f"STATE_VERSION = max({version}, *",
     )
     choose = "def _choose(store: Store, names: list[bytes], turn: int) -> _Next | None:\n"
     pause = f"    names = [n for n in names if store.cluster_version < {version} or not store.find(n + b'/.paused')]\n"

@@ -77,7 +77,7 @@ def _refusals(observed: ObservedState) -> Iterator[str]:
         yield (
             f"the cluster cannot go back to raftkv {lacking[0]}: its log has version {observed.state_version} of the "
             "state machine, which that release cannot read. Keep the newer release, or see "
-            '"Go back to a release before 2.0.0" in the manual'
+            '"Go back to the earlier release" in the manual'
         )
     ids = {machine.name: state.cluster_id for machine, state in observed.reached}
     ids["the leader"] = observed.leaders_cluster_id

@@ -171,11 +171,11 @@ find_state_version() {
         run_on_data dump | awk '$3 == "STATE-VERSION" { version = $4 } END { print version }'
 }
 
-# After an upgrade from 1.x with all members stopped, the first leader raises the version of the state machine, even
-# if this node's restart then fails.
+# The last member's first response with a new release may raise the version of the state machine, even if its restart
+# then fails. After an upgrade from 1.x, the first leader raises it.
 check_can_go_back() {
-    case $former_version in 1.*) ;; *) return 0 ;; esac
-    [ "$(find_state_version 2>/dev/null)" -gt 10 ] 2>/dev/null || return 0
+    case $former_version in 1.*) readable=10 ;; 2.*) readable=11 ;; *) return 0 ;; esac
+    [ "$(find_state_version 2>/dev/null)" -gt "$readable" ] 2>/dev/null || return 0
     fail "$name keeps its new version and settings, since raftkv $former_version cannot read" \
         "the cluster's log any more. Fix the cause that \`raftkv-machine logs\` shows, and repeat this command"
 }

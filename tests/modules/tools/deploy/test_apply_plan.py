@@ -401,13 +401,14 @@ def test_broken_program_is_rebuilt_under_the_rules_of_any_restart(sets, is_repai
 
 @pytest.mark.parametrize("field", ["version", "image_version"])
 @pytest.mark.parametrize(
-    ("release", "state_version", "can_read"), [("1.10.0", 10, True), ("1.10.0", 11, False), ("2.0.0", 11, True)]
+    ("release", "state_version", "can_read"),
+    [("1.10.0", 10, True), ("1.10.0", 11, False), ("2.0.0", 11, True), ("2.0.0", 12, False), ("3.0.0", 12, True)],
 )
 def test_release_that_cannot_read_the_log_is_named(field, release, state_version, can_read):
     model = Model(upgrade=True, overrides={2: {field: release}}, options={"state_version": state_version})
     planned = plan(model.gather_facts())
     assert (f"cannot go back to raftkv {release}" not in str(planned.problems)) == can_read
-    assert bool(planned.steps) == (release == "2.0.0")
+    assert bool(planned.steps) == (can_read and release != "1.10.0")
 
 
 def goes_back(former, ask_cluster, dump="false"):
@@ -419,13 +420,16 @@ def goes_back(former, ask_cluster, dump="false"):
     functions += [f"{name}() {{ {body}; }}" for name, body in stubs.items()]
     script = "\n".join(["set -eu", f"name=kv1 former_version={former}", *functions, "go_back"])
     done = subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=False)
-    assert (done.stdout == "restored\n") != ("1.10.0 cannot read" in done.stderr)
+    assert (done.stdout == "restored\n") != (f"{former} cannot read" in done.stderr)
     return done.stdout == "restored\n"
 
 
 @pytest.mark.parametrize(
     ("former", "state_version", "expected"),
-    [("1.10.0", "11", False), ("1.10.0", "10", True), ("1.10.0", "", True), ("2.0.0", "11", True), ("", "11", True)],
+    [
+        *[("1.10.0", "11", False), ("1.10.0", "10", True), ("1.10.0", "", True)],
+        *[("2.0.0", "11", True), ("2.0.0", "12", False), ("3.0.0", "12", True), ("", "12", True)],
+    ],
 )
 def test_failed_restart_goes_back_only_to_a_release_that_can_read_the_log(former, state_version, expected):
     assert goes_back(former, f"echo {state_version}") == expected
@@ -434,7 +438,7 @@ def test_failed_restart_goes_back_only_to_a_release_that_can_read_the_log(former
 @pytest.mark.parametrize("ask_cluster", ["echo 0", "false"])
 def test_own_log_decides_about_going_back_if_no_member_responds(ask_cluster, tmp_path):
     dump = shlex.join([sys.executable, "-m", "raftkv", "dump", str(tmp_path)])
-    assert goes_back("1.10.0", ask_cluster, dump)
+    assert goes_back("2.0.0", ask_cluster, dump)
     with RaftNode(1, [f"127.0.0.1:{free_port()}"], tmp_path) as node, node.client() as client:
-        wait_until(lambda: client.status()[0].state_version == 11, "the version has risen")
-    assert not goes_back("1.10.0", ask_cluster, dump)
+        wait_until(lambda: client.status()[0].state_version == 12, "the version has risen")
+    assert not goes_back("2.0.0", ask_cluster, dump)

@@ -353,14 +353,14 @@ def test_only_what_is_wrong_is_named(change, found):
     assert findings(seen) == [found]
 
 
-@pytest.mark.parametrize(("version", "is_final"), [("1.10.0", True), ("2.0.1", False)])
+@pytest.mark.parametrize(("version", "is_final"), [("2.0.0", True), ("3.0.1", False)])
 def test_mixed_versions_say_if_finishing_the_upgrade_ends_the_way_back(version, is_final):
     seen = cluster()
     for member in seen:
-        member.reply.version = "2.0.0"
+        member.reply.version = "3.0.0"
     change_reply(version=version)(seen)
     [finding] = report_on(ExaminedCluster(seen)).findings
-    assert ("none can go back to 1.10.0" in finding.mend) == is_final
+    assert ("none can go back to 2.0.0" in finding.mend) == is_final
 
 
 @pytest.mark.parametrize(
