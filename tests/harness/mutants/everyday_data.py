@@ -39,7 +39,7 @@ EVERYDAY_DATA = [
     _of_queues("an ordered group ignores its order", "_choose", "if not turn:", "if False:"),
     _simulated(
         "a worker loop that ends acknowledges its unfinished job",
-        *("client/coordination/queues/jobs.py", "_JobTicket.mark_started"),
+        *("client/coordination/queues/job_ticket.py", "JobTicket.mark_started"),
         *("self._close_with(None)", "self.mark_finished()"),
     ),
     _simulated("a returned job is deleted", _QUEUES, "return_job", "job and op.sets_aside:", "job:"),

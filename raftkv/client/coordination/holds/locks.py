@@ -49,14 +49,14 @@ class LockTicket(Ticket):
         the wait if the key is deleted."""
         revision = TRY_NOW
         while revision == TRY_NOW:
-            self._token, wakeups = self._store.expect(self.wake, is_tentative=True) if waits else (0, [0])
+            self._token, wakeups = self.store.expect(self.wake, is_tentative=True) if waits else (0, [0])
             try:
                 is_held, revision, _ = await self._attach()
                 if revision and not is_held:
-                    self._store.confirm(self._token)
+                    self.store.confirm(self._token)
                     revision = await self._await_wakeup(wakeups)
             finally:
-                self._store.forget(self._token)
+                self.store.forget(self._token)
             if not revision and self._has_key:
                 request = WaitRequest(name=self._name, lease=self.lease.id, is_shared=self._is_shared)
                 revision = await self._wait_at_leader(request)

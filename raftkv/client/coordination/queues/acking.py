@@ -77,32 +77,25 @@ async def _transact_acking(
         raise WrongType(f"a job must be acknowledged by the client that has taken it; {NOT_DONE}")
     for job in jobs:
         if job.holder().is_void():
-            job._ticket._lose()
-    earlier_doubts = [job._ticket.is_ack_in_doubt for job in jobs]
-
-    def note_known_outcome() -> None:
-        for job, doubt in zip(jobs, earlier_doubts, strict=True):
-            job._ticket.is_ack_in_doubt = doubt
-
+            job._ticket.raise_lost()
+    acked: list[AsyncJob[Any]] | None = None
     try:
         for job in jobs:
-            job._ticket.is_ack_in_doubt = True  # until proven otherwise, since an interrupt may come anywhere
-            job._ticket.may_delete_key = True
-        try:
-            outcome = await _send(store, jobs, conditions, success, failure, reserve)
-        except NotApplied:
-            note_known_outcome()
-            raise
-        for job in () if outcome is None else _jobs_in(success if outcome else failure):
+            job._ticket.begin_transaction()
+        outcome = await _send(store, jobs, conditions, success, failure, reserve)
+        acked = [] if outcome is None else _jobs_in(success if outcome else failure)
+        for job in acked:
             job._note_acked()
-        note_known_outcome()
+    except NotApplied:
+        acked = []
+        raise
     finally:
         for job in jobs:
-            job._ticket.may_delete_key = False
+            job._ticket.end_transaction(None if acked is None else job in acked)
     if outcome is not None:
         return outcome
     if len(jobs) == 1:  # of several jobs, the lost one is not known
-        jobs[0]._ticket._lose()
+        jobs[0]._ticket.raise_lost()
     raise NotHeld._because("lost: a job's lease has ended, or the job was deleted", NOT_DONE, "FAILED_PRECONDITION")
 
 

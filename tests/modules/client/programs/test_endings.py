@@ -366,7 +366,7 @@ def test_clients_block_waits_for_the_acknowledgement_of_a_finished_job(lone, kin
 
     cell, original = Cell(lone, "killed"), leases.LeaseRenewer.await_acknowledgements
     monkeypatch.setattr(leases, "_CLOSE_S", 0.0)
-    monkeypatch.setattr(jobs._JobTicket, "ack", interrupt)
+    monkeypatch.setattr(jobs.JobTicket, "ack", interrupt)
     monkeypatch.setattr(leases.LeaseRenewer, "await_acknowledgements", await_acknowledgements)
     if kind is AsyncClient:
         asyncio.run(main())

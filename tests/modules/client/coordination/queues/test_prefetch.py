@@ -9,7 +9,7 @@ import pytest
 
 from raftkv import AsyncClient, NotApplied, WrongType, WrongValue
 from raftkv.client import coordination
-from raftkv.client.coordination.queues import batches, jobs
+from raftkv.client.coordination.queues import batches, job_ticket
 from raftkv.client.store import RemoteStore
 from raftkv.common.protocol.operations import Code
 from tests.modules.client.coordination.queues.test_work_loop import (  # noqa: F401
@@ -57,8 +57,8 @@ def late_returns(monkeypatch):
             await store.leases()
         await return_untried(store, *arguments)
 
-    return_untried = jobs._return_untried
-    monkeypatch.setattr(jobs, "_return_untried", return_late)
+    return_untried = job_ticket._return_untried
+    monkeypatch.setattr(job_ticket, "_return_untried", return_late)
 
 
 def at(value, action):

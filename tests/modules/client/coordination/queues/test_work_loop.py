@@ -10,7 +10,7 @@ import pytest
 
 from raftkv import AsyncClient, Client, NotApplied, WrongType
 from raftkv.client.coordination.holds import leases
-from raftkv.client.coordination.queues import jobs, work_loop
+from raftkv.client.coordination.queues import job_ticket, jobs, work_loop
 from raftkv.client.coordination.queues.jobs import AsyncJob
 from raftkv.client.store import RemoteStore
 from raftkv.common.protocol.operations import Code
@@ -448,7 +448,7 @@ def test_job_is_acknowledged_after_its_lease_has_run_out_only_if_it_was_finished
     async def run_out_first(store, finished, new):
         if finished and len(handler.seen) == 1:
             run_out()
-        return await jobs.ack_and_take(store, finished, new)
+        return await job_ticket.ack_and_take(store, finished, new)
 
     handler = Handler(None, handle)
     monkeypatch.setattr(work_loop, "ack_and_take", run_out_first)
