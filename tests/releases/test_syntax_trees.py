@@ -14,8 +14,20 @@ from tests.releases.test_constants import constants_of
 from tests.support.releases import LAST_RELEASE, ROOT, program_of, sources_of
 
 HARMLESS = {
+    "common/protocol/operations.py: OPERATIONS[Code.START_JOB] 113b94b5": "refused before version 12",
+    "core/state/operations.py: EFFECTS[Code.START_JOB] e600581d": "refused before version 12",
+    "core/state/entries.py: _GROUPED 1e82c61e": "only the leader reads it",
+    "core/state/operations.py: execute_operations 86f2d34f": "only from STARTED_VERSION on",
+    "core/state/coordination/queues.py: return_job b3a13398": "only from STARTED_VERSION on",
+    "core/state/coordination/queues.py: _set_aside 91fb55f7": "only returns the key too",
+    "core/state/coordination/job_index.py: JobIndex.update e1f0aa43": (
+        "`abandoned` has an effect only from STARTED_VERSION on"
+    ),
+    "core/state/coordination/job_index.py: JobIndex.__init__ 16fed330": (
+        "`abandoned` has an effect only from STARTED_VERSION on"
+    ),
     "common/protocol/key_ranges.py: quoted ee87499c": "the quotas use the released code, in quoting.py",
-    "common/protocol/versions.py: STATE_VERSION b4b77827": "a leader records a version only once all members have it",
+    "common/protocol/versions.py: STATE_VERSION 51169b4c": "a leader records a version only once all members have it",
 }
 """The definitions that differ from the last release's, each with one line on why no replica can diverge, such as
 `"core/state/sorting.py: is_unsorted 1a2b3c4d": "only decides when the keys are sorted"`. The test prints the key. It

@@ -64,6 +64,7 @@ class Code(IntEnum):
     TAKE_ANY_JOB = 41
     PUT_ORDERED_JOB = 42
     PAUSE_QUEUE = 43
+    START_JOB = 44
 
 
 class Returns(Enum):
@@ -157,6 +158,7 @@ OPERATIONS: Final[dict[int, Row]] = {
     ),
     Code.ACK_JOB: _of_worker("ACK-JOB", ops.AckJob, Returns.CONDITION, version=8),
     Code.RETURN_JOB: _of_worker("RETURN-JOB", ops.ReturnJob, Returns.CONDITION, version=8),
+    Code.START_JOB: _of_worker("START-JOB", ops.StartJob, Returns.CONDITION, version=12),
     Code.INCREMENT_EXISTING: Row(
         "INCRX", ops.IncrementExisting, Returns.NUMBER, Needs.READ_WRITE, version=9, limits_key=False
     ),

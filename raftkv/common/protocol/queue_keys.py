@@ -21,6 +21,8 @@ either, and count only with a value of the right form:
 * `order/<id>` holds a job's `Order`. Like a priority, it counts only if it is not older than the job.
 * `failed/<id>` holds that of a failed job. The state machine moves an order with its job, and deletes it with its job,
   whichever write has moved or deleted the job. So clients need not know these keys.
+
+From version 12 on, a hold may have a `StartedMark` as its value (started_marks.py).
 """
 
 import re
@@ -31,6 +33,7 @@ from typing import Final, NamedTuple
 JOBS, TAKEN, FAILED = b"/.jobs/", b"/.taken/", b"/.failed/"
 PRIORITY: Final = TAKEN + b".priority/"
 FAILURE_RECORDS: Final = TAKEN + b".failed/"
+FAILURE_RECORD_TTL_S: Final = 30 * 24 * 3600
 CRASH_MARKERS: Final = TAKEN + b".taken/"
 CONTROL: Final = TAKEN + b".jobs/"
 PAUSE: Final = CONTROL + b"paused"

@@ -260,6 +260,19 @@ class ReturnJob(NamedTuple):
         return below(self.name, JOBS, TAKEN, FAILED) if self.sets_aside else below(self.name, JOBS, TAKEN)
 
 
+class StartJob(NamedTuple):
+    name: Key
+    process: Value
+    lease: LeaseId
+    revision: Number
+    time: Number
+    """The worker's wall clock, in seconds since 1970."""
+    id: Tail
+
+    def ranges(self) -> Ranges:
+        return below(self.name, JOBS, TAKEN)
+
+
 class IncrementExisting(NamedTuple):
     key: Key
     amount: Value

@@ -21,7 +21,7 @@ from raftkv.common.protocol.operations import GUARDED, MAX_TTL_S, OPERATIONS, Co
 from raftkv.common.protocol.versions import DEADLINES_VERSION
 from raftkv.common.rpc.errors import RpcError
 from raftkv.core.state import effects
-from raftkv.core.state.coordination import locks, queues
+from raftkv.core.state.coordination import locks, queues, started_jobs
 from raftkv.core.state.quotas.admission import surely_fit
 from raftkv.core.state.store import MALFORMED, Store
 
@@ -76,6 +76,7 @@ EFFECTS: Final[dict[int, Callable[[Store, Any], Result]]] = {
     Code.PAUSE_QUEUE: queues.pause_queue,
     Code.ACK_JOB: queues.ack_job,
     Code.RETURN_JOB: queues.return_job,
+    Code.START_JOB: started_jobs.start_job,
     Code.INCREMENT_EXISTING: effects.increment_existing,
     Code.COUNT_IN_WINDOW: effects.count_in_window,
 }
@@ -129,6 +130,8 @@ def execute_operations(store: Store, operations: list[Fields]) -> list[Result]:
             results.append(MALFORMED)
         except RpcError as failed:
             results.append(_failure(failed))
+        if store.jobs.abandoned:
+            queues.set_aside_abandoned(store)
         if store.jobs.orphans:
             queues.settle_orders(store)
     return results

@@ -21,12 +21,11 @@ from raftkv.common.protocol import signatures as ops
 from raftkv.common.protocol.json_fields import MAX_EXCEPTION_MESSAGE_BYTES, bounded
 from raftkv.common.protocol.key_ranges import prefix_range
 from raftkv.common.protocol.operations import encode_arguments
-from raftkv.common.protocol.queue_keys import FAILED, FAILURE_RECORDS, TakenJob, is_failed_job
+from raftkv.common.protocol.queue_keys import FAILED, FAILURE_RECORD_TTL_S, FAILURE_RECORDS, TakenJob, is_failed_job
 from raftkv.common.system.unpatched_clock import monotonic
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.etcd.kv_pb2 import KeyValue
 
-_TTL_S: Final = 30 * 24 * 3600
 _MAX_NAME_BYTES: Final = 200
 _SUFFIXES: Final = re.compile(rb"(~[0-9]+)+")
 """What `with_revision` may have added to an id."""
@@ -69,7 +68,7 @@ async def write_record(
         if failed := await _find_failed(store, name + FAILED + job.id, taken_at, deadline):
             key = name + FAILURE_RECORDS + failed.key.removeprefix(name + FAILED)
             value = json.dumps({"revision": failed.create_revision, **fields}, ensure_ascii=False).encode()
-            await store.apply(*encode_arguments(ops.SetWithTtl(key, value, _TTL_S)), deadline)
+            await store.apply(*encode_arguments(ops.SetWithTtl(key, value, FAILURE_RECORD_TTL_S)), deadline)
 
 
 async def _find_failed(store: RemoteStore, key: bytes, taken_at: int, deadline: float) -> KeyValue | None:

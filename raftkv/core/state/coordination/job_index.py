@@ -28,7 +28,7 @@ from raftkv.core.state.coordination.job_order import JobOrder, ascending
 from raftkv.core.state.coordination.job_times import RecentQueues
 from raftkv.core.state.coordination.queue_table import QueueIndex, QueueTable
 from raftkv.core.state.pauses import in_pieces, let_others_run
-from raftkv.core.state.record import create_revision_of, lease_of, mod_revision_of, value_of, version_of
+from raftkv.core.state.record import FLAGS_AT, create_revision_of, lease_of, mod_revision_of, value_of, version_of
 
 _REVISION_BYTES: Final = 8
 _HEAP_ITEM_BYTES: Final = 64
@@ -85,6 +85,9 @@ class JobIndex:
         """The names of the paused queues, which need not have jobs."""
         self.orphans: list[Orphan] = []
         """The work for `settle_orders` (queues.py). It is empty between two entries."""
+        self.abandoned: list[tuple[bytes, bytes, bytes]] = []
+        """The work for `set_aside_abandoned` (queues.py): the queue's name, the job's id and the record of each
+        deleted hold that had a value. It is empty between two operations."""
         self.changed: dict[bytes, int] | None = None
         """The name of each queue that has changed -> how many of its jobs were taken. None unless the server has put a
         dict here to collect the changes."""
@@ -221,6 +224,8 @@ class JobIndex:
         else:
             self.taken_keys += created
             self.taken_bytes += created * len(key) + len(new or b"") - len(old or b"")
+            if new is None and old is not None and old[FLAGS_AT] == 0x80 and value_of(old):
+                self.abandoned.append((name, id, old))
             self._update_job(name, queue, id, False)
             if id.startswith(_OF_PRIORITY):
                 self._priority_keys += created

@@ -31,6 +31,7 @@ from raftkv.common.protocol.revisions import from_etcd, to_etcd
 from raftkv.common.protocol.versions import DEADLINES_VERSION
 from raftkv.core.state.coordination.holders import check_lease, if_held, use_lease
 from raftkv.core.state.coordination.job_index import Orphan
+from raftkv.core.state.coordination.started_jobs import mark_of, write_failure_record
 from raftkv.core.state.pauses import in_pieces
 from raftkv.core.state.record import KEY_OVERHEAD_BYTES, create_revision_of, lease_of, value_of, version_of
 from raftkv.core.state.store import MALFORMED, NO_SPACE, NOT_DONE, Store
@@ -185,7 +186,8 @@ def ack_job(store: Store, op: ops.AckJob) -> Result:
 
 
 def return_job(store: Store, op: ops.ReturnJob) -> Result:
-    """Give back a job that a worker holds. Unless `op.counts` is set, the attempt is not counted.
+    """Give back a job that a worker holds. Unless `op.counts` is set, the attempt is not counted. A job that is marked
+    as started can only be set aside.
 
     A worker that has stopped waiting for the result of `take_job` does not know the job's id, and names only its lease.
     """
@@ -195,6 +197,8 @@ def return_job(store: Store, op: ops.ReturnJob) -> Result:
     key = op.name + JOBS + id
     taken_key = op.name + TAKEN + id
     if (taken := if_held(store, taken_key, op.lease, revision)) is None:
+        return NOT_DONE
+    if not op.sets_aside and mark_of(store, taken):
         return NOT_DONE
     job = _job_of(store, key, taken)
     store.pause()  # an entry may copy hundreds of large jobs
@@ -208,6 +212,17 @@ def return_job(store: Store, op: ops.ReturnJob) -> Result:
     else:
         store.delete(taken_key, taken, store.revision)
     return DONE
+
+
+def set_aside_abandoned(store: Store) -> None:
+    """Set aside the started jobs whose holds have just been deleted, at the revision that has just been written. So no
+    revision has such a job as free."""
+    abandoned, store.jobs.abandoned = store.jobs.abandoned, []
+    for name, id, taken in sorted(abandoned):
+        if (mark := mark_of(store, taken)) and (job := _job_of(store, name + JOBS + id, taken)):
+            store.pause()  # a lease may hold hundreds of large jobs
+            failed = _set_aside(store, name, id, job)
+            write_failure_record(store, name, failed.removeprefix(name + FAILED), mark, version_of(job) - 1)
 
 
 def _job_of(store: Store, key: bytes, taken: bytes) -> bytes | None:
@@ -224,12 +239,14 @@ def _jobs_of(store: Store, name: bytes, lease: int) -> Iterator[tuple[bytes, int
             yield key.removeprefix(name + TAKEN), to_etcd(create_revision_of(store.find(key) or b""))
 
 
-def _set_aside(store: Store, name: bytes, id: bytes, job: bytes) -> None:
+def _set_aside(store: Store, name: bytes, id: bytes, job: bytes) -> bytes:
+    """Move the job to the failed jobs, and return its key there."""
     failed = name + FAILED + id
     while store.find(failed) is not None:
         failed = with_revision(failed, to_etcd(create_revision_of(job)))
     store.put(failed, value_of(job), 0, store.revision)
     _delete_job(store, name, id, job)
+    return failed
 
 
 def _delete_job(store: Store, name: bytes, id: bytes, job: bytes) -> None:

@@ -90,6 +90,7 @@ _HOLDER_GONE = Operation(Code.DELETE, b"s/holders/%x" % HOLDER)
 _FIRST_GONE = {b"q/.jobs/first": None, b"q/.taken/first": None}
 _SECOND_TAKEN = {b"q/.jobs/second": b"value of second", b"q/.taken/second": b""}
 _OF_FIRST = {"tail": b"first", "lease": HOLDER, "revision": _TAKEN}
+_START = operation(Code.START_JOB, b"host:7", **_OF_FIRST, time=99)
 
 SAMPLES = [
     Sample(Operation(Code.SET, b"n", b"1"), {b"n": b"1"}, upserts=True),
@@ -181,10 +182,12 @@ SAMPLES = [
     Sample(operation(Code.PAUSE_QUEUE), {b"q/.taken/.jobs/paused": None}, setup=(_PAUSE,)),
     Sample(operation(Code.PAUSE_QUEUE, name=b"q/.jobs/x", pauses=1), {}, Status.MALFORMED),
     Sample(operation(Code.ACK_JOB, **_OF_FIRST), _FIRST_GONE),
+    Sample(_START, {b"q/.taken/first": b"started 99 host:7"}),
     Sample(operation(Code.RETURN_JOB, **_OF_FIRST, delay=5, counts=1), {b"q/.taken/first": b""}),
     Sample(
         operation(Code.RETURN_JOB, **_OF_FIRST, sets_aside=1), {**_FIRST_GONE, b"q/.failed/first": b"value of first"}
     ),
+    Sample(operation(Code.RETURN_JOB, **_OF_FIRST), {}, Status.NOT_DONE, setup=(_START,)),
     Sample(operation(Code.RETURN_JOB, lease=HOLDER), {b"q/.jobs/first": b"value of first", b"q/.taken/first": None}),
 ]
 """A row's first sample has to succeed and to change a key. Further ones reach the other branches of its effect."""
