@@ -22,10 +22,10 @@ from celery import current_app
 from click import get_current_context
 from kombu.utils import json
 
-from raftkv import Absent, Client, Delete, OutcomeUnknown, Put, Queue
+from raftkv import Absent, Client, OutcomeUnknown, Put, Queue
 from raftkv.client.internal import cancel_all, counting, run_on_store, touch_lease
 from raftkv.contrib.celery import pieces
-from raftkv.contrib.celery.attempts import JOBS, first_id
+from raftkv.contrib.celery.attempts import first_id
 from raftkv.contrib.celery.calls import Purpose, await_client, call, write
 from raftkv.contrib.eviction import warn_of_eviction
 
@@ -117,17 +117,9 @@ class Broker:
         write(_purpose(message), attempt)
 
     def purge(self, name: str) -> int:
-        queue = self.queue(name)
-        prefix = self.pieces_of(name)
-        count = 0
-        jobs = self.queue_key(name).encode() + JOBS
-        for id in {key.removeprefix(prefix).partition(b"/")[0] for key in call(self.client.keys, prefix)}:
-            if any(call(queue.cancel, key.removeprefix(jobs).decode()) for key in call(self.client.keys, jobs + id)):
-                call(self.client.transaction, then=Delete(prefix=prefix + id))
-                count += 1
         with counting(f"messages purged from {name}", is_wanted=_runs_purge_command()) as progress:
             cancelled: int = call(run_on_store, self.client, cancel_all, self.queue_key(name).encode(), progress)
-        return count + cancelled
+        return cancelled
 
     def _sent_key(self, queue: str, message: dict[str, Any]) -> str | None:
         """If the running task sends its own retry or its successor, return a key that is the same in each run of the

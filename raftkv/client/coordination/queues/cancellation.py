@@ -12,6 +12,7 @@ from functools import partial
 from itertools import batched
 from typing import Any, Final
 
+from raftkv.client.coordination.queues.celery_pieces import deleting_pieces
 from raftkv.client.coordination.queues.failure_records import delete_records
 from raftkv.client.errors import NotApplied
 from raftkv.client.keys.scan import KeyScan
@@ -34,6 +35,11 @@ type _KeysById = Mapping[bytes, KeyValue]
 
 async def cancel_job(store: RemoteStore, name: bytes, id: bytes) -> bool:
     """Remove a job that waits or is delayed. Returns False if there is none with this id, or a worker holds it."""
+    async with deleting_pieces(store, name, JOBS, [id]):
+        return await _cancel_job(store, name, id)
+
+
+async def _cancel_job(store: RemoteStore, name: bytes, id: bytes) -> bool:
     deadline = monotonic() + store.timeout
     reads = [rpc.RangeRequest(key=name + part + id, keys_only=True) for part in (JOBS, TAKEN)]
     while True:
@@ -49,18 +55,24 @@ async def cancel_job(store: RemoteStore, name: bytes, id: bytes) -> bool:
 
 async def cancel_all(store: RemoteStore, name: bytes, progress: Callable[[int], None] = lambda _: None) -> int:
     """Cancel all jobs that wait or are delayed, and return their number. `progress` gets the number so far."""
-    return await _remove_pages(store, name + JOBS, partial(_cancel_page, store, name), progress)
+    async with deleting_pieces(store, name, JOBS):
+        return await _remove_pages(store, name + JOBS, partial(_cancel_page, store, name), progress)
 
 
 async def discard_failed(store: RemoteStore, name: bytes, progress: Callable[[int], None] = lambda _: None) -> int:
     """Delete all failed jobs, and return their number. `progress` gets the number so far."""
-    return await _remove_pages(store, name + FAILED, lambda jobs: discard_jobs(store, name, [*jobs]), progress)
+    async with deleting_pieces(store, name, FAILED):
+        return await _remove_pages(store, name + FAILED, lambda jobs: _discard_jobs(store, name, [*jobs]), progress)
 
 
 async def discard_jobs(store: RemoteStore, name: bytes, ids: Sequence[bytes]) -> int:
     """Delete the failed jobs with these ids, and return how many existed. The prefix of the failed jobs may also cover
     keys of other queues, which are left alone."""
+    async with deleting_pieces(store, name, FAILED, ids):
+        return await _discard_jobs(store, name, ids)
 
+
+async def _discard_jobs(store: RemoteStore, name: bytes, ids: Sequence[bytes]) -> int:
     async def discard(ids: Sequence[bytes]) -> int:
         count = await delete_jobs(ids)
         await delete_records(store, name, ids)
@@ -100,7 +112,7 @@ async def _remove_pages(
 
 async def _cancel_page(store: RemoteStore, name: bytes, jobs: _KeysById) -> int:
     async def cancel_each(ids: Sequence[bytes]) -> int:
-        return sum(await store.gather(cancel_job(store, name, id) for id in ids))
+        return sum(await store.gather(_cancel_job(store, name, id) for id in ids))
 
     async def cancel_group(ids: Sequence[bytes]) -> int:
         request = rpc.TxnRequest()

@@ -13,6 +13,7 @@ from typing import Any, Final
 from raftkv.client.arguments import Seconds, as_bytes, check_type, checked_ttl
 from raftkv.client.coordination.holds.leases import LeaseRenewer
 from raftkv.client.coordination.queues.cancellation import cancel_all, cancel_job, discard_failed
+from raftkv.client.coordination.queues.celery_pieces import delete_pieces, deleting_pieces, large_messages
 from raftkv.client.coordination.queues.consumers import AsyncConsumer, Consumer
 from raftkv.client.coordination.queues.failure_records import JobFailure, delete_records, read_record
 from raftkv.client.coordination.queues.job_status import JobStatus, read_job
@@ -240,8 +241,11 @@ class _AsyncFailedJobs[V](AsyncView[V]):
         self._name = jobs.name
 
     async def delete(self, key: str) -> bool:
-        if existed := await super().delete(key):
-            await delete_records(self._client._store, self._name, [_id_bytes(key)])
+        store = self._client._store
+        ids = [_id_bytes(key)]
+        async with deleting_pieces(store, self._name, FAILED, ids):
+            if existed := await super().delete(key):
+                await delete_records(store, self._name, ids)
         return existed
 
     async def pop(self, key: str, *default: Any, **options: Any) -> Any:
@@ -263,8 +267,13 @@ class _FailedJobs[V](View[V]):
         super().__init__(self._queue._store.client, jobs.name + FAILED, jobs.tolerant_codec, is_own)
 
     def __delitem__(self, key: str) -> None:
+        store = self._queue._store
+        name = self._queue._jobs.name
+        large = self._portal.call(large_messages(store, name, FAILED, [_id_bytes(key)]))
         super().__delitem__(key)
         self._delete_record(key)
+        if large:
+            self._portal.call(delete_pieces(store, name, large))
 
     def pop(self, key: str, *default: Any, **options: Any) -> Any:
         value = super().pop(key, *default, **options)

@@ -10,7 +10,6 @@ __lazy_modules__ = [
     "raftkv.client.store",
     "raftkv.common.protocol.celery_jobs",
     "raftkv.tools.doctor.applications",
-    "raftkv.tools.shell.commands.celery_pieces",
     "raftkv.tools.shell.commands.interventions",
 ]
 
@@ -34,12 +33,11 @@ from raftkv.common.protocol.celery_jobs import original_id
 from raftkv.common.protocol.client_identity import show_process
 from raftkv.common.protocol.json_fields import MAX_EXCEPTION_MESSAGE_BYTES, mark_cut
 from raftkv.common.protocol.lock_keys import bounds
-from raftkv.common.protocol.queue_keys import FAILED, FAILURE_RECORDS, JOBS, MAX_LISTED_JOBS, is_failed_job
+from raftkv.common.protocol.queue_keys import FAILED, FAILURE_RECORDS, MAX_LISTED_JOBS, is_failed_job
 from raftkv.common.system.progress import counting
 from raftkv.tools.console.streams import is_terminal
 from raftkv.tools.console.words import UsageError, printable, shown
 from raftkv.tools.doctor.applications import read_queues, show_state
-from raftkv.tools.shell.commands.celery_pieces import deleting_pieces
 from raftkv.tools.shell.commands.interventions import cancel_by_force
 from raftkv.tools.shell.commands.keys import scan_keys
 from raftkv.tools.shell.responses import FailedJobs, HeldJob, QueueRow, notify
@@ -143,9 +141,7 @@ def cancel(client: Client, name: bytes, id: bytes, force: bool = False) -> bool:
     """Delete a job that no worker holds. With `force`, move any job to the failed jobs."""
     if force:
         return cancel_by_force(client, name, id)
-    queue = client.queue(name)
-    with deleting_pieces(client, name, JOBS, [id]):
-        return queue.cancel(id.decode(errors="surrogateescape"))
+    return client.queue(name).cancel(id.decode(errors="surrogateescape"))
 
 
 def failed(client: Client, name: bytes, limit: int = FAILED_SHOWN) -> list[Entry]:
@@ -266,8 +262,7 @@ def discard(client: Client, name: bytes, *given: bytes, all: bool = False) -> in
     if all == bool(given):
         raise UsageError("expected DISCARD name id ..., or DISCARD name --all")
     client.queue(name)  # checks the name
-    with deleting_pieces(client, name, FAILED, given):
-        return run_on_store(client, discard_jobs, name, given) if given else _discard_all(client, name)
+    return run_on_store(client, discard_jobs, name, given) if given else _discard_all(client, name)
 
 
 def _discard_all(client: Client, name: bytes) -> int:

@@ -1,14 +1,14 @@
 """An operator cancels, discards, retries or releases a message."""
 
-from contextlib import suppress
-
 import pytest
 from kombu import Queue
 
 from raftkv import Client, NotApplied
+from raftkv.client.coordination.queues.cancellation import cancel_all
+from raftkv.client.coordination.queues.celery_pieces import delete_pieces, large_messages
+from raftkv.client.internal import run_on_store
 from raftkv.common.protocol.queue_keys import FAILED, JOBS
 from raftkv.testing import RaftCluster
-from raftkv.tools.shell.commands.celery_pieces import deleting_pieces
 from raftkv.tools.shell.commands.clients import clients
 from raftkv.tools.shell.commands.interventions import cancel_by_force, release
 from raftkv.tools.shell.commands.queues import cancel, discard, queues, retry
@@ -71,6 +71,23 @@ def test_deleted_jobs_lose_their_pieces_and_the_others_keep_theirs(app, connecti
     assert Queue("celery")(connection).get().decode()[0] == ["x" * (1 << 20)]
 
 
+def test_library_deletes_the_pieces_as_the_commands_do(app, client, prefix):
+    name = f"{prefix}queues/celery".encode()
+    queue = client.queue(name)
+    cancelled, deleted, discarded, cleared = (send_large(app, client, name) for _ in range(4))
+    assert cancel(client, name, deleted, force=True)
+    assert cancel(client, name, discarded, force=True)
+
+    assert queue.cancel(cancelled.decode())
+    assert ids_with_pieces(client, prefix) == {deleted, discarded, cleared}
+    del queue.failed[deleted.decode()]
+    assert ids_with_pieces(client, prefix) == {discarded, cleared}
+    queue.failed.clear()
+    assert ids_with_pieces(client, prefix) == {cleared}
+    assert queue.clear() == 1
+    assert not ids_with_pieces(client, prefix)
+
+
 @pytest.mark.parametrize("prefix", ["myqueues/"])
 def test_pieces_are_found_under_a_prefix_that_ends_like_the_queues(app, client, prefix):
     name = f"{prefix}queues/celery".encode()
@@ -88,19 +105,26 @@ def test_pieces_are_found_for_a_queue_whose_name_has_queues(app, client, prefix)
 
 def test_interrupted_command_deletes_the_pieces_of_the_jobs_that_it_has_deleted(app, client, prefix):
     name = f"{prefix}queues/celery".encode()
-    deleted, kept = (send_large(app, client, name) for _ in range(2))
-    with suppress(KeyboardInterrupt), deleting_pieces(client, name, JOBS, []):
-        assert client.queue(name).cancel(deleted.decode())
+    kept = send_large(app, client, name)
+    send_large(app, client, name)
+
+    def interrupt(_count):
         raise KeyboardInterrupt
-    assert ids_with_pieces(client, prefix) == {kept}
+
+    with client.queue(name, (bytes, bytes)).take():
+        with pytest.raises(KeyboardInterrupt):
+            run_on_store(client, cancel_all, name, interrupt)
+        assert ids_with_pieces(client, prefix) == {kept}
 
 
 def test_job_that_is_retried_during_a_discard_keeps_its_pieces(app, client, prefix):
     name = f"{prefix}queues/celery".encode()
     id = send_large(app, client, name)
     assert cancel(client, name, id, force=True)
-    with deleting_pieces(client, name, FAILED, []):
-        assert retry(client, name, id) == 1
+    large = run_on_store(client, large_messages, name, FAILED, None)
+    assert large == [id]
+    assert retry(client, name, id) == 1
+    run_on_store(client, delete_pieces, name, large)
     assert ids_with_pieces(client, prefix) == {id}
 
 
