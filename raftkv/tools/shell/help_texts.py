@@ -449,7 +449,8 @@ DETAILS: Final[Mapping[str, Details]] = {
         "A key gets its ttl or the time until its deadline, whichever is less. If the deadline has passed, the key is "
         "left out, and counted as expired.",
         "Jobs are written after the other keys, with their order, priorities and delays, so workers may be running. "
-        "Their attempts count from 0. A job that was running at the export is delivered again.",
+        "Their attempts count from 0. A job that was running at the export is delivered again, but a Celery task "
+        "without `task_acks_late` becomes a failed job.",
         "The command checks all lines before it writes, and so holds them in memory. It then writes up to "
         f"{MAX_OPERATIONS} keys at a time. If it fails midway, it says how many keys it has written. Run it again to "
         "complete the import; jobs that have finished meanwhile then run again. It cannot write a value that is larger "

@@ -7,6 +7,7 @@ from raftkv.common.protocol.key_ranges import LARGE_DELETION, describe_keys, pre
 from raftkv.common.protocol.lock_keys import key_of
 from raftkv.common.protocol.operations import MAX_TTL_S
 from raftkv.common.protocol.revisions import to_etcd
+from raftkv.common.protocol.started_marks import is_started_hold
 from raftkv.common.rpc import StatusCode
 from raftkv.common.rpc.errors import RpcError
 from raftkv.common.system.units import show_bytes, show_seconds
@@ -129,7 +130,8 @@ def old_key(key: bytes, record: bytes, leases: Mapping[int, LeaseRecord], clock:
         ttl = lease.ttl
         left_ms = lease.renewed_ms + 1000 * lease.ttl - time_ms
     else:
-        return wire.OldKey(key=key, state=wire.OldKey.LEASED)
+        mark = found.value if is_started_hold(key, found.value) else b""  # an export needs it with the job
+        return wire.OldKey(key=key, value=mark, state=wire.OldKey.LEASED)
     if left_ms <= 0:
         return wire.OldKey(key=key, state=wire.OldKey.EXPIRED)
     found.ttl = min((left_ms + 999) // 1000, ttl, MAX_TTL_S)

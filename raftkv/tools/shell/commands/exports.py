@@ -11,6 +11,7 @@ from raftkv.client.arguments import range_of_prefix
 from raftkv.client.client import Client
 from raftkv.client.internal import run_on_store
 from raftkv.client.store import RemoteStore
+from raftkv.common.protocol.started_marks import is_started_hold
 from raftkv.common.system.progress import counting
 from raftkv.common.system.text_file import NotText
 from raftkv.tools.console.streams import is_terminal
@@ -64,7 +65,9 @@ def _export_current(client: Client, prefix: bytes, progress: Callable[[int], Non
         former = live_keys(client, unknown[0], unknown[-1], revision) if unknown else {}
         keys = []
         for entry in page:
-            if (expiry := expiries[entry.lease]) is not None:
+            if is_started_hold(entry.key, entry.value):  # the mark counts however long its lease lasts
+                keys.append(ExportedKey(entry.key, entry.value, entry.created_revision))
+            elif (expiry := expiries[entry.lease]) is not None:
                 keys.append(ExportedKey(entry.key, entry.value, entry.created_revision, *expiry))
             elif entry.key in former:
                 keys.append(former[entry.key])

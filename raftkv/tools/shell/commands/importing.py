@@ -30,6 +30,7 @@ from raftkv.common.protocol.operations import MAX_TTL_S, encode_arguments
 from raftkv.common.protocol.queue_keys import (
     FAILED,
     FAILED_ORDER,
+    FAILURE_RECORD_TTL_S,
     FAILURE_RECORDS,
     JOBS,
     MAX_PRIORITY,
@@ -41,7 +42,9 @@ from raftkv.common.protocol.queue_keys import (
     Order,
     decode_order,
     split_key,
+    with_revision,
 )
+from raftkv.common.protocol.started_marks import decode_mark, is_started_hold
 from raftkv.common.system.units import show_keys
 from raftkv.tools.console.words import shown, to_text
 from raftkv.tools.shell.commands.export_lines import ExportedKey
@@ -98,6 +101,7 @@ class Import:
 
     def run(self, keys: dict[bytes, ExportedKey]) -> str:
         """Write the keys, and return a summary. This changes `keys`. Raises Error, which says how far it got."""
+        self._set_aside_started(keys)
         jobs = _extract_jobs(keys)
         pauses = [keys.pop(key) for key in [*keys] if key == split_key(key)[0] + PAUSE and keys[key].value == PAUSED]
         failed_orders = [keys.pop(key) for key in [*keys] if _is_under(FAILED_ORDER, key)]
@@ -123,6 +127,28 @@ class Import:
         if self._only_missing:
             summary += f"; {self._existed} existed already"
         return f"{summary}; {self._expired} had expired" if self._expired else summary
+
+    def _set_aside_started(self, keys: dict[bytes, ExportedKey]) -> None:
+        """Turn each job that had started into a failed job, and its hold into the record of the failure. Its worker
+        holds no job of the import, and it must not run again by itself."""
+        for hold in [each for each in keys.values() if is_started_hold(each.key, each.value)]:
+            name, _, id = split_key(hold.key)
+            mark = decode_mark(keys.pop(hold.key).value)
+            self._expired += keys.pop(name + PRIORITY + id, None) is not None
+            if mark is None or (job := keys.pop(name + JOBS + id, None)) is None:
+                self._expired += 1
+                continue
+            failed_id = id
+            while name + FAILED + failed_id in keys:
+                failed_id = with_revision(failed_id, job.created)
+            record = mark.failure_record(job.created, attempts=1)
+            moved = [
+                job._replace(key=name + FAILED + failed_id),
+                ExportedKey(name + FAILURE_RECORDS + failed_id, record, ttl=FAILURE_RECORD_TTL_S),
+            ]
+            if order := keys.pop(name + ORDER + id, None):
+                moved.append(order._replace(key=name + FAILED_ORDER + failed_id))
+            keys.update((each.key, each) for each in moved)
 
     def _write_keys(self, keys: Iterable[ExportedKey], keeps_order: bool = False) -> None:
         """With `keeps_order`, each key gets a revision of its own."""

@@ -16,6 +16,7 @@ from raftkv.client.store import RemoteStore
 from raftkv.common.protocol.key_ranges import prefix_range
 from raftkv.common.protocol.queue_keys import split_key
 from raftkv.common.protocol.revisions import from_etcd
+from raftkv.common.protocol.started_marks import is_started_hold
 from raftkv.common.system.units import show_keys
 from raftkv.core.state.machine import FrozenState
 from raftkv.server.services.kv.undo import old_key, why_unreadable
@@ -92,7 +93,8 @@ def restorable(keys: Iterable[OldKeyAt], with_jobs: bool) -> Iterator[ExportedKe
     count = 0
     left_out = Counter[str]()
     for each, read_at in keys:
-        if each.state != OldKey.LIVE or (split_key(each.key)[1] and not with_jobs):
+        is_live = each.state == OldKey.LIVE or (with_jobs and is_started_hold(each.key, each.value))
+        if not is_live or (split_key(each.key)[1] and not with_jobs):
             left_out[_REASONS.get(each.state, _OF_JOBS)] += 1
         else:
             count += 1
