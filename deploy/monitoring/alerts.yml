@@ -405,7 +405,8 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: a job has waited for {{ $value | humanizeDuration }} in {{ $labels.queue }}"
           description: >-
-            The queue has no workers, or too few. The command QUEUES shows how many jobs are running.
+            The queue has no workers or too few, or one job blocks the others of its ordering key. `raftkv doctor`
+            names such a job, and the command QUEUES shows how many jobs are running.
 
       # A backlog takes memory on every member. One that is shrinking needs no operator, and a pause is deliberate.
       - alert: RaftkvQueueGrows

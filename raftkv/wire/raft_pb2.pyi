@@ -421,7 +421,7 @@ class QueuesRequest(_message.Message):
 class QueuesResponse(_message.Message):
     __slots__ = ("queues",)
     class Queue(_message.Message):
-        __slots__ = ("name", "waiting", "running", "delayed", "failed", "oldest_age_ms", "health", "is_paused")
+        __slots__ = ("name", "waiting", "running", "delayed", "failed", "oldest_age_ms", "health", "is_paused", "ready")
         NAME_FIELD_NUMBER: _ClassVar[int]
         WAITING_FIELD_NUMBER: _ClassVar[int]
         RUNNING_FIELD_NUMBER: _ClassVar[int]
@@ -430,6 +430,7 @@ class QueuesResponse(_message.Message):
         OLDEST_AGE_MS_FIELD_NUMBER: _ClassVar[int]
         HEALTH_FIELD_NUMBER: _ClassVar[int]
         IS_PAUSED_FIELD_NUMBER: _ClassVar[int]
+        READY_FIELD_NUMBER: _ClassVar[int]
         name: bytes
         waiting: int
         running: int
@@ -438,7 +439,8 @@ class QueuesResponse(_message.Message):
         oldest_age_ms: int
         health: QueueHealth
         is_paused: bool
-        def __init__(self, name: _Optional[bytes] = ..., waiting: _Optional[int] = ..., running: _Optional[int] = ..., delayed: _Optional[int] = ..., failed: _Optional[int] = ..., oldest_age_ms: _Optional[int] = ..., health: _Optional[_Union[QueueHealth, _Mapping]] = ..., is_paused: _Optional[bool] = ...) -> None: ...
+        ready: int
+        def __init__(self, name: _Optional[bytes] = ..., waiting: _Optional[int] = ..., running: _Optional[int] = ..., delayed: _Optional[int] = ..., failed: _Optional[int] = ..., oldest_age_ms: _Optional[int] = ..., health: _Optional[_Union[QueueHealth, _Mapping]] = ..., is_paused: _Optional[bool] = ..., ready: _Optional[int] = ...) -> None: ...
     QUEUES_FIELD_NUMBER: _ClassVar[int]
     queues: _containers.RepeatedCompositeFieldContainer[QueuesResponse.Queue]
     def __init__(self, queues: _Optional[_Iterable[_Union[QueuesResponse.Queue, _Mapping]]] = ...) -> None: ...
@@ -487,7 +489,7 @@ class JobsResponse(_message.Message):
     def __init__(self, jobs: _Optional[_Iterable[_Union[JobsResponse.Job, _Mapping]]] = ...) -> None: ...
 
 class QueueHealth(_message.Message):
-    __slots__ = ("holds", "overdue_ms", "unserved_ms", "retried", "most_attempts", "most_attempted", "retried_by", "expired", "reserved", "most_attempted_task")
+    __slots__ = ("holds", "overdue_ms", "unserved_ms", "retried", "most_attempts", "most_attempted", "retried_by", "expired", "reserved", "most_attempted_task", "blockage")
     HOLDS_FIELD_NUMBER: _ClassVar[int]
     OVERDUE_MS_FIELD_NUMBER: _ClassVar[int]
     UNSERVED_MS_FIELD_NUMBER: _ClassVar[int]
@@ -498,6 +500,7 @@ class QueueHealth(_message.Message):
     EXPIRED_FIELD_NUMBER: _ClassVar[int]
     RESERVED_FIELD_NUMBER: _ClassVar[int]
     MOST_ATTEMPTED_TASK_FIELD_NUMBER: _ClassVar[int]
+    BLOCKAGE_FIELD_NUMBER: _ClassVar[int]
     holds: _containers.RepeatedCompositeFieldContainer[Hold]
     overdue_ms: int
     unserved_ms: int
@@ -508,7 +511,18 @@ class QueueHealth(_message.Message):
     expired: int
     reserved: int
     most_attempted_task: CeleryTask
-    def __init__(self, holds: _Optional[_Iterable[_Union[Hold, _Mapping]]] = ..., overdue_ms: _Optional[int] = ..., unserved_ms: _Optional[int] = ..., retried: _Optional[int] = ..., most_attempts: _Optional[int] = ..., most_attempted: _Optional[bytes] = ..., retried_by: _Optional[bytes] = ..., expired: _Optional[int] = ..., reserved: _Optional[int] = ..., most_attempted_task: _Optional[_Union[CeleryTask, _Mapping]] = ...) -> None: ...
+    blockage: Blockage
+    def __init__(self, holds: _Optional[_Iterable[_Union[Hold, _Mapping]]] = ..., overdue_ms: _Optional[int] = ..., unserved_ms: _Optional[int] = ..., retried: _Optional[int] = ..., most_attempts: _Optional[int] = ..., most_attempted: _Optional[bytes] = ..., retried_by: _Optional[bytes] = ..., expired: _Optional[int] = ..., reserved: _Optional[int] = ..., most_attempted_task: _Optional[_Union[CeleryTask, _Mapping]] = ..., blockage: _Optional[_Union[Blockage, _Mapping]] = ...) -> None: ...
+
+class Blockage(_message.Message):
+    __slots__ = ("first", "followers", "waited_ms")
+    FIRST_FIELD_NUMBER: _ClassVar[int]
+    FOLLOWERS_FIELD_NUMBER: _ClassVar[int]
+    WAITED_MS_FIELD_NUMBER: _ClassVar[int]
+    first: JobsResponse.Job
+    followers: int
+    waited_ms: int
+    def __init__(self, first: _Optional[_Union[JobsResponse.Job, _Mapping]] = ..., followers: _Optional[int] = ..., waited_ms: _Optional[int] = ...) -> None: ...
 
 class CeleryTask(_message.Message):
     __slots__ = ("name", "id")

@@ -328,6 +328,21 @@ TOPICS: Final[Mapping[str, Mapping[str, Row]]] = {
             "On the leader: the number of jobs in each long-lived queue that has had jobs in the last hour.",
             labels="queue state",
         ),
+        "raftkv_queue_ready_jobs": Row(
+            GAUGE,
+            "On the leader: the waiting jobs that workers could take now. Jobs that an ordering key, a pause or a "
+            "limit holds back do not count.",
+            labels="queue",
+        ),
+        "raftkv_queue_finished_jobs_total": Row(
+            COUNTER, "On the leader: the jobs that workers have acknowledged.", labels="queue"
+        ),
+        "raftkv_queue_failed_jobs_total": Row(
+            COUNTER,
+            "On the leader: the jobs that were moved to the failed jobs. A failed attempt that is retried does not "
+            "count.",
+            labels="queue",
+        ),
         "raftkv_queue_oldest_age_seconds": Row(
             GAUGE,
             "On the leader: the longest time that a job has been waiting since it was enqueued, its delay ended, or "

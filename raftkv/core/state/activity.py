@@ -4,6 +4,7 @@ from typing import Final
 
 from raftkv.common.protocol.celery_jobs import is_control_queue
 from raftkv.common.protocol.queue_keys import IN_QUEUES, JOBS, TAKEN, split_key
+from raftkv.core.state.coordination.job_outcomes import JobOutcomes
 from raftkv.core.storage.durations import Durations
 
 _TTL_LIMITS_S: Final = tuple(2**n for n in range(24))
@@ -12,7 +13,7 @@ _TTL_LIMITS_S: Final = tuple(2**n for n in range(24))
 
 class Activity:
     """The counters of one state machine. Only the thread that holds the replica's lock changes them. Any thread may
-    read them."""
+    read them, except for `job_outcomes`."""
 
     def __init__(self) -> None:
         self.apply_cpu_s = 0.0
@@ -30,6 +31,7 @@ class Activity:
         self.expired_jobs = 0
         self.expired_control_messages = 0
         """How many of `expired_jobs` were Celery's control messages (`is_control_queue`)."""
+        self.job_outcomes = JobOutcomes()
 
     def count_expired(self, key: bytes) -> None:
         name, part, _ = split_key(key) if key.find(IN_QUEUES) >= 0 else (b"", b"", b"")

@@ -161,6 +161,7 @@ class StateMachine(Store):
             settle_orders(self)
         if self.quotas.all:
             self.quotas.finish_entry(self)
+        self.activity.job_outcomes.changes.clear()  # as in `execute_batch`
         if self.revision != before and self.cluster_version >= QUEUES_VERSION:
             self.revision_times = with_time(self.revision_times, before + 1, self.time_ms) if self.jobs.queues else ()
         if self.leases.emptied or self.leases.replaced:

@@ -94,6 +94,7 @@ _DURATIONS: Final = {code: OPERATIONS[code].layout.names("seconds") for code in 
 
 
 def execute_batch(store: Store, codes: bytes, operations: list[Fields]) -> list[Result]:
+    store.activity.job_outcomes.changes.clear()  # expiry and plain SETs finish no job
     ttls = None if codes.strip(_SETS) else _ttls_of_sets(store, codes, operations)
     # `set_all` checks neither quotas nor `stays_leased`. If either may matter, the batch must be sure to fit.
     if ttls is not None and (store.quotas.all or (ttls and store.leases)) and not surely_fit(store, operations):
@@ -116,6 +117,7 @@ def _ttls_of_sets(store: Store, codes: bytes, operations: list[Fields]) -> dict[
 
 def execute_operations(store: Store, operations: list[Fields]) -> list[Result]:
     results = []
+    outcomes = store.activity.job_outcomes
     for code, key, value, expected, _ in operations:
         try:
             arguments = _DECODERS[code](key, value, expected)
@@ -134,6 +136,8 @@ def execute_operations(store: Store, operations: list[Fields]) -> list[Result]:
             queues.set_aside_abandoned(store)
         if store.jobs.orphans:
             queues.settle_orders(store)
+        if outcomes.changes:
+            outcomes.settle()
     return results
 
 

@@ -149,6 +149,7 @@ class Store:
         self.index = KeyIndex((), self.find, self.pause)
         """The sorted keys. Not part of the replicated state."""
         self.jobs = JobIndex(self.find, self.pause, self.process_of)
+        self.jobs.outcomes = self.activity.job_outcomes
         self.tickets = TicketIndex()
         self.schedules = ScheduleIndex()
         """`jobs`, `tickets` and `schedules` are derived from the keys, and current after each write."""
@@ -280,6 +281,7 @@ class Store:
                         self._update_indexes(key, None, record := part[key])
                         if self.has_deadline(record):
                             leases.deadlines.add(lease_of(record), key)
+        self.jobs.outcomes = self.activity.job_outcomes
 
     def _update_indexes(self, key: bytes, old: bytes | None, new: bytes | None) -> None:
         """Update the indexes of jobs, delays, schedules and tickets. Call this after each change of a key, with its
@@ -517,8 +519,10 @@ class Store:
             elif leases or leases.deadlines.count:
                 leases.detach_all([lease_of(record) for record in records], some)
             if IN_QUEUES in b"".join(some) or self.tickets.has_any(some):
+                self.jobs.outcomes = None if is_range else self.activity.job_outcomes
                 for key, record in zip(some, records, strict=True):
                     self._update_indexes(key, record, None)
+                self.jobs.outcomes = self.activity.job_outcomes
             if self.quotas.all and not by_quota:
                 self.quotas.update_all(some, records, [None] * len(some), self.leases)
             self.history.add_all(some, [deletion_at(revision)] * len(some), records)

@@ -19,6 +19,8 @@ from raftkv.wire import raft_pb2 as wire
 
 _LONG_MS: Final = 60_000
 _MANY_ATTEMPTS: Final = 5
+_BLOCKING_ATTEMPTS: Final = 3
+"""A job that blocks others is reported after fewer attempts."""
 _COUNTED_HOLDS: Final = 100
 """The most holds of one queue that a leader lists."""
 _IF_HUNG: Final = "If that is unusually long, inspect this process, and stop it if it hangs"
@@ -38,6 +40,7 @@ def check_applications(view: ExaminedCluster) -> Iterator[Finding]:
             yield from first_few(_without_worker(queues))
             yield from first_few(_expired(queues))
             yield from first_few(_returning(view, queues))
+            yield from first_few(_blocked(view, queues))
             yield from first_few(_held_jobs(view, queues))
             yield from first_few(_held_locks(view, longest_locks(view.client)))
             yield from first_few(_failed(view, queues))
@@ -79,6 +82,48 @@ def _returning(view: ExaminedCluster, queues: _Queues) -> Iterator[Finding]:
                 f"{quoted_with_ending(queue.name)}, and has had {health.most_attempts} attempts{worker}",
                 with_command(advice, view.client, "cancel --force", queue.name, health.most_attempted),
             )
+
+
+def _blocked(view: ExaminedCluster, queues: _Queues) -> Iterator[Finding]:
+    advice = (
+        "The jobs of an ordering key run one at a time, so more workers do not help. If this job keeps failing or "
+        "hangs, the worker's log should say why. To let the others run first, move it to the failed jobs (RETRY puts "
+        "it back behind them)"
+    )
+    for queue in sorted(filter(_is_blocked, queues), key=lambda each: -each.health.blockage.waited_ms):
+        blockage = queue.health.blockage
+        first = blockage.first
+        followers = "1 job" if blockage.followers == 1 else f"{blockage.followers} jobs"
+        yield Finding.of(
+            "key_blocked",
+            f"the job {quoted_with_ending(first.id)} of the queue {quoted_with_ending(queue.name)} blocks {followers} "
+            f"with the ordering key {quoted_with_ending(first.ordering_key)}, of which the oldest has waited for "
+            f"{show_age(blockage.waited_ms / 1000)}; {_describe_blocker(first)}",
+            with_command(advice, view.client, "cancel --force", queue.name, first.id),
+        )
+
+
+def _is_blocked(queue: wire.QueuesResponse.Queue) -> bool:
+    """Whether an ordering key holds up jobs for long, and not merely a pause or a lack of workers."""
+    blockage = queue.health.blockage
+    first = blockage.first
+    if queue.is_paused or not blockage.followers:
+        return False
+    if first.attempts >= _BLOCKING_ATTEMPTS:
+        return True
+    if first.state == wire.JobsResponse.DELAYED:
+        # A long backoff is reported at once. A delay that the job was put with is deliberate.
+        return blockage.waited_ms + (first.due_ms if first.attempts else 0) >= _LONG_MS
+    return first.state == wire.JobsResponse.RUNNING and not queue.ready and blockage.waited_ms >= _LONG_MS
+
+
+def _describe_blocker(job: wire.JobsResponse.Job) -> str:
+    if job.state == wire.JobsResponse.RUNNING:
+        return f"it is in attempt {job.attempts}, held by {show_process(job.process) or 'an unknown process'}"
+    attempts = "1 attempt" if job.attempts == 1 else f"{job.attempts} attempts"
+    if job.state == wire.JobsResponse.DELAYED:
+        return f"it has had {attempts}, and is due in {show_age(job.due_ms / 1000)}"
+    return f"it has had {attempts}, and waits for a worker"
 
 
 def _failed(view: ExaminedCluster, queues: _Queues) -> Iterator[Finding]:

@@ -222,6 +222,9 @@ GENERAL: Final[Mapping[str, Row]] = {
     "no_worker": Row(NOTICE, Exit.PASSES, "No worker has served a queue's waiting jobs for a minute"),
     "jobs_expired": Row(NOTICE, Exit.PASSES, "Jobs have expired in the last 15 minutes before a worker took them"),
     "job_returns": Row(NOTICE, Exit.PASSES, "A job has had five attempts or more"),
+    "key_blocked": Row(
+        NOTICE, Exit.PASSES, "Jobs wait for a minute behind one with the same ordering key, or that job keeps failing"
+    ),
     "long_hold": Row(
         NOTICE,
         Exit.PASSES,

@@ -27,6 +27,7 @@ _LARGE = 64
 open connections."""
 _SLOW_CACHES = {
     "RecentQueues": "_short_lived",
+    "JobOutcomes": "_unnamed",
     "GrpcioPeers": "_admitted",
     "_Ring": "_samples",
     "Client": "_queues",

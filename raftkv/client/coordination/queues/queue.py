@@ -49,8 +49,7 @@ class QueueStats:
     delayed: int = 0
     failed: int = 0
     oldest_age: float = 0.0
-    """The seconds since the oldest waiting job was added, excluding the time in which the cluster had no leader. Jobs
-    that wait behind another one of their ordering key do not count here."""
+    """The seconds since the oldest waiting job was added, excluding the time in which the cluster had no leader."""
     is_paused: bool = False
 
 

@@ -25,6 +25,7 @@ from raftkv.common.protocol.queue_keys import (
     split_key,
 )
 from raftkv.core.state.coordination.job_order import JobOrder, ascending
+from raftkv.core.state.coordination.job_outcomes import JobOutcomes
 from raftkv.core.state.coordination.job_times import RecentQueues
 from raftkv.core.state.coordination.queue_table import QueueIndex, QueueTable
 from raftkv.core.state.pauses import in_pieces, let_others_run
@@ -39,7 +40,7 @@ _OF_PRIORITY: Final = PRIORITY.removeprefix(TAKEN)
 _OF_CONTROL: Final = CONTROL.removeprefix(TAKEN)
 _OF_ORDER: Final = ORDER.removeprefix(TAKEN)
 _OF_PAUSE: Final = PAUSE.removeprefix(TAKEN)
-_ORDER_ITEM_BYTES: Final = 300
+_ORDER_ITEM_BYTES: Final = 350
 _LARGE_BYTES: Final = 16 << 10
 _SLACK: Final = 4
 """A queue's heaps are rebuilt when they have more than three items for each job, plus this number. A transaction adds
@@ -68,6 +69,8 @@ class JobIndex:
         self._process_of = process_of
         self._time_ms = 0
         self.recent = RecentQueues()
+        self.outcomes: JobOutcomes | None = None
+        """Receives the changes that may end a job. None while a snapshot is loaded or a range of keys is deleted."""
         self.queues = QueueTable()
         self.taken_keys = self.taken_bytes = 0
         """The number of all keys in `.taken`, and the size of these keys and their records."""
@@ -139,7 +142,7 @@ class JobIndex:
         """The create revision of the oldest free job that has been neither delayed nor taken. 0 if there is none, or if
         the search gives up after `_MAX_SKIPPED` other jobs."""
         queue = self.queues[name]
-        if queue.free <= len(queue.times.freed):
+        if queue.waiting <= len(queue.times.freed):
             return 0
         priorities = [priority for priority in list(queue.heaps) if self._top(name, queue, priority)]
         frontier = sorted((queue.heaps[priority][0], priority, 0) for priority in priorities)
@@ -154,12 +157,24 @@ class JobIndex:
         self._pause()
         return 0
 
+    def longest_blocked(self, name: bytes) -> tuple[bytes, int] | None:
+        """Return the id and the create revision of the job that has waited longest behind another of its ordering
+        key."""
+        order = self.queues[name].order
+        if order is None or not order.blocked:
+            return None
+        id = next(iter(order.blocked))
+        return id, create_revision_of(self._find(name + JOBS + id) or b"")
+
     def finish_restore(self, time_ms: int) -> None:
         """Complete the index after it has received a snapshot's keys, which arrive in any order. This sorts the running
-        jobs by when they were taken."""
+        jobs by when they were taken, and the blocked ones by when they were put."""
         for names in in_pieces(self.queues.names(), let_others_run):  # as in `Store.restore_keys`
             for name in names:
-                times = self.queues[name].times
+                queue = self.queues[name]
+                if queue.order is not None:
+                    queue.order.sort_blocked()
+                times = queue.times
                 takes = sorted((create_revision_of(self._find(name + TAKEN + id) or b""), id) for id in times.running)
                 times.running = {id: None for _, id in takes}
                 times.served_ms = time_ms
@@ -211,8 +226,10 @@ class JobIndex:
             self._note_orphan(name, part, id, old)
         if part == FAILED:
             queue.failed += created
+            may_end_job = created > 0
         elif part == JOBS:
             queue.jobs += created
+            may_end_job = created < 0 or (created > 0 and id.find(b"+") > 0)
             self.heap_bytes += created * (_HEAP_ITEM_BYTES + len(id))
             if growth := _size_if_large(new) - _size_if_large(old):
                 self.large_bytes += growth
@@ -223,6 +240,7 @@ class JobIndex:
             self._update_job(name, queue, id, created > 0)
         else:
             self.taken_keys += created
+            may_end_job = created < 0 and was_running
             self.taken_bytes += created * len(key) + len(new or b"") - len(old or b"")
             if new is None and old is not None and old[FLAGS_AT] == 0x80 and value_of(old):
                 self.abandoned.append((name, id, old))
@@ -232,6 +250,8 @@ class JobIndex:
                 self._update_job(name, queue, id.removeprefix(_OF_PRIORITY), True)
             elif id.startswith(_OF_CONTROL):
                 self._update_control_key(name, queue, id, created)
+        if may_end_job and self.outcomes is not None:
+            self.outcomes.changes.append((name, part, id, created > 0, was_running))
         if self.changed is not None:
             self.changed[name] = self.changed.get(name, 0) + (not was_running and queue.held.get(id) is False)
         if not (queue.jobs or queue.failed):
@@ -289,10 +309,10 @@ class JobIndex:
         is_behind = False
         if queue.order is not None:
             is_behind = queue.order.is_behind(id)
-            if is_behind and taken is not None:
-                queue.order.delayed_behind.add(id)
+            if is_behind and taken is None:
+                queue.order.blocked.setdefault(id)
             else:
-                queue.order.delayed_behind.discard(id)
+                queue.order.blocked.pop(id, None)
         if job is not None and taken is not None:
             queue.held[id] = delays = is_delayed(version, version_of(taken))
             queue.delayed += delays
@@ -302,8 +322,6 @@ class JobIndex:
             queue.items += 1
         times = queue.times
         times.update(name, id, version - 1, was_delayed, queue.held.get(id), self._time_ms)
-        if is_behind:
-            times.freed.pop(id, None)
         if taken is not None and id in times.retried and id in times.running:
             times.retried_by[id] = times.last_retrier = self._process_of(lease_of(taken))
         if queue.items > 3 * queue.jobs + _SLACK:

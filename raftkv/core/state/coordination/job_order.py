@@ -4,6 +4,9 @@ from collections.abc import Iterator
 from heapq import heapify, heappop, heappush
 from typing import Final
 
+from raftkv.core.state.key_index import sorted_in_pieces
+from raftkv.core.state.pauses import in_pieces, let_others_run
+
 _RANK_BYTES: Final = 12
 
 
@@ -41,16 +44,22 @@ class JobOrder:
         self._lines: dict[bytes, _Line] = {}
         self._places: dict[bytes, tuple[_Line, bytes]] = {}
         """The id of each job -> its line, and its item there."""
-        self.delayed_behind: set[bytes] = set()
-        """The jobs that are not first, and also have a key in `.taken`. `JobIndex` maintains this."""
+        self.blocked: dict[bytes, None] = {}
+        """The ids of the jobs that would be free without their ordering keys. `JobIndex` maintains this. The job that
+        has waited longest comes first, but no result may depend on that."""
 
     def __len__(self) -> int:
         return len(self._places)
 
-    @property
-    def blocked(self) -> int:
-        """The number of jobs that would be free without their ordering keys."""
-        return len(self._places) - len(self._lines) - len(self.delayed_behind)
+    def sort_blocked(self) -> None:
+        """Sort `blocked` by when the jobs were put."""
+        items = sorted_in_pieces((self._places[id][1] for id in self.blocked), let_others_run)
+        self.blocked = {item[_RANK_BYTES:]: None for some in in_pieces(items, let_others_run) for item in some}
+
+    def first_and_followers(self, id: bytes) -> tuple[bytes, int]:
+        """Return the id of the first job with this job's ordering key, and the number of jobs behind it."""
+        line, _ = self._places[id]
+        return line.heap[0][_RANK_BYTES:], line.count - 1
 
     def is_behind(self, id: bytes) -> bool:
         place = self._places.get(id)

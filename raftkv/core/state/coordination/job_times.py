@@ -30,7 +30,7 @@ class JobTimes:
     """The ids of the jobs that workers hold. The server uses each value to cache the time at which the task's countdown
     ends."""
     freed: dict[bytes, int] = field(default_factory=dict)
-    """For each free job that was delayed or taken before: when its delay or its last attempt ended."""
+    """For each waiting job that was delayed or taken before: when its delay or its last attempt ended."""
     retried: dict[bytes, int] = field(default_factory=dict)
     """The number of attempts of each job that has had more than one."""
     retried_by: dict[bytes, bytes] = field(default_factory=dict)

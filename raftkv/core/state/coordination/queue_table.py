@@ -51,7 +51,7 @@ class QueueIndex:
     @property
     def free(self) -> int:
         """The number of waiting jobs that no earlier job of their ordering key holds up."""
-        return self.jobs - len(self.held) - (0 if self.order is None else self.order.blocked)
+        return self.jobs - len(self.held) - (0 if self.order is None else len(self.order.blocked))
 
 
 class QueueTable:

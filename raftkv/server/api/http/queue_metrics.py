@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from raftkv.common.protocol.lock_keys import bounds
 from raftkv.core.state.auth.rights import ALL_KEYS, KeyRange
+from raftkv.core.state.coordination.job_outcomes import Outcomes
 from raftkv.core.state.machine import StateMachine
 from raftkv.server.api.http.exposition import Metric, labels, metric
 from raftkv.server.services.coordination.queues import count_jobs
@@ -23,6 +24,9 @@ BACKLOG_JOBS: Final = 100
 _STATES: Final = ("waiting", "running", "delayed", "failed")
 OTHERS: Final = "(others)"
 _QUEUES_PER_STEP: Final = 200
+
+type ReadOutcomes = Callable[[list[bytes]], tuple[dict[bytes, Outcomes], Outcomes] | None]
+"""Like `JobOutcomes.report`. It returns None if the counts can't be read."""
 
 
 class QueueReading(NamedTuple):
@@ -63,13 +67,27 @@ def _read_queue(machine: StateMachine, name: bytes, time_ms: int) -> QueueReadin
     return QueueReading(count_jobs(machine, name, time_ms, holds=1), since_ms)
 
 
+def read_outcomes(server: Server, named: int, names: list[bytes]) -> tuple[dict[bytes, Outcomes], Outcomes] | None:
+    """Return the counts of these queues, and that of all others. Waits for the replica's lock. `named` is as in
+    `of_queues`: a page that never names a queue must not affect the counts of the page that does."""
+
+    def read(machine: StateMachine) -> tuple[dict[bytes, Outcomes], Outcomes]:
+        outcomes = machine.activity.job_outcomes
+        return outcomes.report(names) if named else ({}, outcomes.total)
+
+    return server.read_locally(read)
+
+
 @dataclass(slots=True)
 class _Figures:
     """The values of one label, which may stand for many queues."""
 
     subject: list[KeyRange] = field(default_factory=list)
     """The keys of these queues."""
+    names: list[bytes] = field(default_factory=list)
+    """The queues that are named by this label."""
     jobs: dict[str, int] = field(default_factory=lambda: dict.fromkeys(_STATES, 0))
+    ready: int = 0
     overdue_ms: int = 0
     held_ms: int = 0
     attempts: int = 0
@@ -78,6 +96,7 @@ class _Figures:
     def add(self, queue: wire.QueuesResponse.Queue) -> None:
         for state in _STATES:
             self.jobs[state] += getattr(queue, state)
+        self.ready += queue.ready
         self.paused += queue.is_paused
         health = queue.health
         self.overdue_ms = max(self.overdue_ms, health.overdue_ms)
@@ -102,13 +121,28 @@ def _figures_by_label(readings: Iterable[QueueReading], named: int) -> dict[str,
     for *_, queue in sorted(candidates, reverse=True):
         label = queue.name.decode(errors="backslashreplace")
         figures[label].add(queue)
+        figures[label].names.append(queue.name)
         figures[label].subject.append(bounds(queue.name))
     if OTHERS in figures:
         figures[OTHERS].subject = [ALL_KEYS]
     return figures
 
 
-def of_queues(readings: Iterable[QueueReading], named: int) -> list[Metric]:
+def _outcomes_by_label(figures: dict[str, _Figures], read: ReadOutcomes) -> dict[str, Outcomes]:
+    """The keys of the result are formatted by `labels`."""
+    names = [name for label, each in figures.items() if label != OTHERS for name in each.names]
+    if not figures or (report := read(names)) is None:
+        return {}
+    by_name, others = report
+    outcomes = {}
+    for label, each in figures.items():
+        counts = [others] if label == OTHERS else [by_name[name] for name in each.names]
+        finished = sum(count.finished for count in counts)
+        outcomes[labels(queue=label)] = Outcomes(finished, sum(count.failed for count in counts))
+    return outcomes
+
+
+def of_queues(readings: Iterable[QueueReading], named: int, read: ReadOutcomes) -> list[Metric]:
     """Return the metrics of the queues. The `named` long-lived queues with the most jobs get labels of their own. All
     other queues share one label, so that alerts miss no queue."""
     figures = _figures_by_label(readings, named)
@@ -118,9 +152,13 @@ def of_queues(readings: Iterable[QueueReading], named: int) -> list[Metric]:
     def by_queue(metric_name: str, figure: Callable[[_Figures], float]) -> Metric:
         return metric(metric_name, {labels(queue=name): figure(each) for name, each in figures.items()}, subjects)
 
+    outcomes = _outcomes_by_label(figures, read)
     jobs = {labels(queue=name, state=state): each.jobs[state] for name, each in figures.items() for state in _STATES}
     return [
         metric("raftkv_queue_jobs", jobs, subjects),
+        by_queue("raftkv_queue_ready_jobs", lambda each: each.ready),
+        metric("raftkv_queue_finished_jobs_total", {key: each.finished for key, each in outcomes.items()}, subjects),
+        metric("raftkv_queue_failed_jobs_total", {key: each.failed for key, each in outcomes.items()}, subjects),
         by_queue("raftkv_queue_oldest_age_seconds", lambda each: each.overdue_ms / 1000),
         by_queue("raftkv_queue_longest_hold_seconds", lambda each: each.held_ms / 1000),
         by_queue("raftkv_queue_most_attempts", lambda each: each.attempts),

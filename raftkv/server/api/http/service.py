@@ -21,7 +21,7 @@ from raftkv.server.api.http.http2_exchange import Http2Exchange
 from raftkv.server.api.http.metrics import Metrics
 from raftkv.server.api.http.origins import Origins, is_from_browser, names_one_of
 from raftkv.server.api.http.probes import Probes
-from raftkv.server.api.http.queue_metrics import MAX_LABELS, of_locks, of_queues, read_locks, read_queues
+from raftkv.server.api.http.queue_metrics import MAX_LABELS, of_locks, of_queues, read_locks, read_outcomes, read_queues
 from raftkv.server.api.http.schedule_metrics import of_schedules, read_schedules
 from raftkv.server.api.http.session import MAX_BODY_BYTES, Handle, Http1Connection, HttpCaller, HttpRequest, Response
 from raftkv.server.api.ports import ONLY_FOR_MEMBERS
@@ -160,7 +160,7 @@ class HttpApi:
 
     def _of_holds(self, named: int) -> list[exposition.Metric]:
         server = self._server
-        queues = of_queues(read_queues(server), named)
+        queues = of_queues(read_queues(server), named, partial(read_outcomes, server, named))
         return [*queues, of_locks(read_locks(server)), *of_schedules(read_schedules(server), named)]
 
     def _show_version(self, _: HttpRequest, response: Response) -> None:

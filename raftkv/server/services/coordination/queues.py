@@ -131,14 +131,24 @@ def count_jobs(machine: StateMachine, name: bytes, time_ms: int, holds: int) -> 
     if name not in machine.jobs.queues:
         return wire.QueuesResponse.Queue(name=name, health=health, is_paused=is_paused)
     queue = machine.jobs.queues[name]
-    oldest = machine.jobs.oldest(name)
     return wire.QueuesResponse.Queue(
         name=name,
         waiting=queue.waiting,
         running=len(queue.held) - queue.delayed,
         delayed=queue.delayed,
         failed=queue.failed,
-        oldest_age_ms=age_ms(machine.revision_times, create_revision_of(oldest[1]), time_ms) if oldest else 0,
+        oldest_age_ms=_oldest_age_ms(machine, name, time_ms),
         health=health,
         is_paused=is_paused,
+        ready=machine.jobs.free(name),
     )
+
+
+def _oldest_age_ms(machine: StateMachine, name: bytes, time_ms: int) -> int:
+    """Return the time since the oldest waiting job was put, whether it is free or blocked by its ordering key."""
+    revisions = []
+    if free := machine.jobs.oldest(name):
+        revisions.append(create_revision_of(free[1]))
+    if blocked := machine.jobs.longest_blocked(name):
+        revisions.append(blocked[1])
+    return age_ms(machine.revision_times, min(revisions), time_ms) if revisions else 0

@@ -1,4 +1,4 @@
-"""Finds the jobs of a queue that are overdue, held for a long time, or retried again and again.
+"""Finds the jobs of a queue that are overdue, blocked, held for a long time, or retried again and again.
 
 These functions run under the replica's lock, so they examine a bounded number of jobs.
 """
@@ -16,6 +16,7 @@ from raftkv.core.state.machine import StateMachine
 from raftkv.core.state.record import create_revision_of
 from raftkv.core.state.revision_times import age_ms
 from raftkv.server.services.observation.hold_reports import describe_holder, report_of
+from raftkv.server.services.observation.job_list import describe_job
 from raftkv.wire import raft_pb2 as wire
 
 MAX_HOLDS: Final = 100
@@ -40,10 +41,12 @@ def health_of(machine: StateMachine, name: bytes, time_ms: int, holds: int) -> w
     is_paused = name in machine.jobs.paused
     if queue.free and not is_paused and in_countdown == len(times.running):
         health.unserved_ms = _unserved_ms(machine, name, time_ms)
+    _add_blockage(health, machine, name, time_ms)
     if not is_paused:
         revision = machine.jobs.oldest_never_held(name)
         since_put = age_ms(machine.revision_times, revision, time_ms) if revision else 0
-        health.overdue_ms = max(since_put, time_ms - next(iter(times.freed.values()), time_ms))
+        since_freed = time_ms - next(iter(times.freed.values()), time_ms)
+        health.overdue_ms = max(since_put, since_freed, health.blockage.waited_ms)
     if times.retried:
         id = max(islice(reversed(times.retried), _MAX_EXAMINED), key=times.retried.__getitem__)
         health.retried = len(times.retried)
@@ -118,6 +121,19 @@ def _add_longest_holds(
         hold.held_ms = held_ms
         hold.attempts = attempts.get(id, 1)
         health.holds.append(hold)
+
+
+def _add_blockage(health: wire.QueueHealth, machine: StateMachine, name: bytes, time_ms: int) -> None:
+    """Describe the ordering key of the job that has waited longest behind another, if there is such a job."""
+    queue = machine.jobs.queues[name]
+    if queue.order is None or (blocked := machine.jobs.longest_blocked(name)) is None:
+        return
+    id, revision = blocked
+    freed_ms = queue.times.freed.get(id)
+    waited_ms = age_ms(machine.revision_times, revision, time_ms) if freed_ms is None else max(time_ms - freed_ms, 0)
+    first_id, followers = queue.order.first_and_followers(id)
+    first = describe_job(machine, name, first_id, time_ms)
+    health.blockage.CopyFrom(wire.Blockage(first=first, followers=followers, waited_ms=waited_ms))
 
 
 def _unserved_ms(machine: StateMachine, name: bytes, time_ms: int) -> int:

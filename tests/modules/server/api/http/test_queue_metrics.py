@@ -1,6 +1,7 @@
 """The metrics of queues."""
 
 import re
+from functools import partial
 from types import SimpleNamespace
 from urllib.request import urlopen
 from weakref import WeakSet
@@ -10,9 +11,10 @@ import pytest
 from raftkv.common.protocol.operations import Code, Operation
 from raftkv.common.protocol.queue_keys import JOBS, TAKEN
 from raftkv.core.state.auth.rights import PermissionType, Rights
+from raftkv.core.state.coordination.job_outcomes import Outcomes
 from raftkv.core.state.coordination.job_times import EMPTIED_MS, LONG_LIVED_MS
 from raftkv.server.api.http.exposition import readable, values
-from raftkv.server.api.http.queue_metrics import BACKLOG_JOBS, QueueReading, of_queues, read_queues
+from raftkv.server.api.http.queue_metrics import BACKLOG_JOBS, QueueReading, of_queues, read_outcomes, read_queues
 from raftkv.testing import RaftCluster
 from raftkv.wire import raft_pb2 as wire
 from tests.support.processes import free_addresses
@@ -24,12 +26,16 @@ def scrape(address):
         return response.read().decode()
 
 
+def no_outcomes(names):
+    return dict.fromkeys(names, Outcomes()), Outcomes()
+
+
 def test_queues_beyond_the_limit_count_as_one():
     queues = [
         wire.QueuesResponse.Queue(name=b"q%d" % n, waiting=n, health={"overdue_ms": 6000 // n}) for n in (1, 2, 3)
     ]
     readings = [QueueReading(queue, since_ms=0) for queue in queues]
-    assert {name: value for name, value in values(of_queues(readings, 1)).items() if value} == {
+    assert {name: value for name, value in values(of_queues(readings, 1, no_outcomes)).items() if value} == {
         'raftkv_queue_jobs{queue="q3",state="waiting"}': 3,
         'raftkv_queue_jobs{queue="(others)",state="waiting"}': 3,
         'raftkv_queue_oldest_age_seconds{queue="q3"}': 2,
@@ -44,14 +50,19 @@ def test_queue_that_shares_its_label_does_not_reveal_the_other_queue(own, other)
         QueueReading(wire.QueuesResponse.Queue(name=other, waiting=2), None if other == b"short-lived" else 0),
     ]
     rights = Rights(False, [((own + b"/", own + b"0"), PermissionType.READ)])
-    assert values(readable(of_queues(readings, 50), rights)) == {}
+    assert values(readable(of_queues(readings, 50, no_outcomes), rights)) == {}
+
+
+def reported(machine, part, named=50):
+    """Label -> the value of the series whose name has this part, as a leader with this state reports it."""
+    host = SimpleNamespace(status=lambda: SimpleNamespace(serving=True, log_time_ms=machine.time_ms))
+    server = SimpleNamespace(host=host, read_locally=lambda read: read(machine))
+    metrics = of_queues(read_queues(server), named, partial(read_outcomes, server, named))
+    return {key.split('"')[1]: count for key, count in values(metrics).items() if part in key}
 
 
 def waiting(machine, named=50):
-    """Label -> waiting jobs, as a leader with this state reports them."""
-    host = SimpleNamespace(status=lambda: SimpleNamespace(serving=True, log_time_ms=machine.time_ms))
-    readings = [*read_queues(SimpleNamespace(host=host, read_locally=lambda read: read(machine)))]
-    return {key.split('"')[1]: count for key, count in values(of_queues(readings, named)).items() if "waiting" in key}
+    return reported(machine, "waiting", named)
 
 
 def put(machine, name, count=1):
@@ -106,6 +117,7 @@ def test_with_users_only_the_monitoring_port_shows_the_queues_without_a_login(us
             queue.put("x", delay=delay)
         counts = re.findall(r'raftkv_queue_jobs{queue="(.*)",state="waiting"} 2\n', scrape(cluster.addresses[0]))
         assert counts == ([] if users else ["mail"])
+        assert ('queue="mail"' in scrape(cluster.addresses[0])) == (not users)
         assert 'raftkv_queue_jobs{queue="mail",state="delayed"} 1\n' in scrape(monitoring)
 
 
@@ -118,6 +130,36 @@ def test_paused_queue_has_a_label_at_once_and_no_overdue_job():
         page = scrape(cluster.addresses[0])
     for line in 'paused{queue="mail"} 1', 'paused{queue="empty"} 1', 'oldest_age_seconds{queue="mail"} 0':
         assert re.search(rf"^raftkv_queue_{re.escape(line)}(\.0)?$", page, re.MULTILINE)
+
+
+def test_jobs_count_as_finished_or_failed_however_they_end():
+    with RaftCluster(1) as cluster:
+        client = cluster.client()
+        queue = client.queue("mail", max_attempts=2)
+        for number in range(8):
+            queue.put(number, id=str(number), ordering_key="anna" if number > 5 else None)
+        queue.take().ack()
+        with queue.take():
+            pass
+        client.transaction(then=[queue.take().acking()])
+        queue.take().fail("no such address")
+        for _ in range(2):
+            queue.take().release(0)
+        assert queue.cancel("5")
+        page = scrape(cluster.addresses[0])
+    found = dict(re.findall(r'^raftkv_queue_(\w+){queue="mail"} (\S+)$', page, re.MULTILINE))
+    assert (found["finished_jobs_total"], found["failed_jobs_total"], found["ready_jobs"]) == ("3", "2", "1")
+
+
+def test_page_without_names_counts_all_jobs_and_leaves_the_other_page_alone():
+    machine = Workplace(version=10)
+    put(machine, b"orders", BACKLOG_JOBS)
+    job, revision = machine.take(1, name=b"orders")
+    machine.do(Code.ACK_JOB, name=b"orders", tail=job.id, lease=1, revision=revision)
+    machine.time_ms += LONG_LIVED_MS
+    assert reported(machine, "finished", named=0) == {"(others)": 1}
+    assert reported(machine, "finished") == {"(others)": 0, "orders": 1}
+    assert reported(machine, "finished", named=0) == {"(others)": 1}
 
 
 def test_scrape_keeps_only_the_queues_that_it_may_name():
@@ -136,5 +178,5 @@ def test_scrape_keeps_only_the_queues_that_it_may_name():
             alive.add(queue := Queue(number))
             yield QueueReading(queue, since_ms=0)
 
-    found = values(of_queues(readings(), 2))
+    found = values(of_queues(readings(), 2, no_outcomes))
     assert [count for key, count in found.items() if "waiting" in key] == [sum(range(4998)), 4999, 4998]

@@ -216,11 +216,12 @@ def test_doctor_names_each_culprit_and_still_passes(alice, root, say, monkeypatc
         ("no_worker", "'a/unserved'"),
         ("jobs_expired", "'a/codes'"),
         ("job_returns", "'a/crashing'", "5 attempts", me()),
+        ("key_blocked", "'a/blocked'", "blocks 1 job with the ordering key 'anna'"),
         ("long_hold", "'a/hung'", me()),
         ("long_hold", "'a/stuck'", me()),
         ("denied", "get in 'wrong/'", me()),
     ]
-    for finding, (name, *parts) in zip(findings[:6], expected, strict=True):
+    for finding, (name, *parts) in zip(findings[:7], expected, strict=True):
         assert (finding.name, [part for part in parts if part not in finding.problem]) == (name, [])
     assert not Report(findings, "").has_failed
 
