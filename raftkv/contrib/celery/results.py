@@ -34,7 +34,7 @@ _RESULT_OF_PART: Final[ContextVar[dict[bytes, str | bytes] | None]] = ContextVar
 
 
 class Backend(KeyValueStoreBackend):
-    supports_autoexpire = supports_native_join = supports_result_compression = True
+    supports_autoexpire = supports_native_join = supports_result_compression = supports_failure_expires = True
 
     mark_as_failure = ends_task(KeyValueStoreBackend.mark_as_failure)
     mark_as_retry = ends_task(KeyValueStoreBackend.mark_as_retry)
@@ -48,6 +48,9 @@ class Backend(KeyValueStoreBackend):
         self.prefix += b"results/"
         self._options = options_of_backend(self.url, self.app.conf)
         self.pieces: bytes = self.prefix + b"pieces/"
+        failure_expires = self.app.conf.get("result_failure_expires")
+        self._failure_expires = None if failure_expires is None else self.prepare_expires(failure_expires) or 0
+        """None if failures expire like other results, and 0 if they never do."""
         self.chord_lease = "", 0, 0.0
         """The id of a chord, the lease of its latest part, and until when further parts may share that lease
         (time.monotonic)."""
@@ -126,7 +129,8 @@ class Backend(KeyValueStoreBackend):
         """Store a task's state. Only SUCCESS replaces a final state: Celery sends a retry before it stores RETRY, so
         the next attempt may have ended by then."""
         name = self.prefix + key
-        ttl = self.expires or None
+        has_own_expiry = state == states.FAILURE and self._failure_expires is not None
+        ttl = (self._failure_expires if has_own_expiry else self.expires) or None
 
         def put_unless_final(data: bytes, reserve: int) -> bool:
             while True:

@@ -1,6 +1,7 @@
 """What expires, what must not, and the warnings about it."""
 
 import time
+from datetime import timedelta
 
 import pytest
 from kombu import Exchange, Queue
@@ -145,3 +146,12 @@ def test_times_to_live_that_mean_for_ever_are_shortened(app, connection, client,
         queue.put("mail", expiration=for_ever)
         assert queue.get(timeout=30).payload == "mail"
     assert client.ttl(f"{prefix}results/celery-task-meta-large") == pytest.approx(9e9, abs=600)
+
+
+@pytest.mark.parametrize(("setting", "expected"), [(None, 1000), (timedelta(hours=1), 3600), (0, None)])
+def test_failures_have_their_own_expiry(app, client, prefix, setting, expected):
+    app.conf.update(result_expires=1000, result_failure_expires=setting)
+    app.backend.mark_as_failure("failed", ValueError())
+    app.backend.mark_as_done("done", 1)
+    assert client.ttl(f"{prefix}results/celery-task-meta-failed") == pytest.approx(expected, abs=60)
+    assert client.ttl(f"{prefix}results/celery-task-meta-done") == pytest.approx(1000, abs=60)
