@@ -8,6 +8,7 @@ __lazy_modules__ = [
     "celery.worker",
     "celery.worker.consumer",
     "raftkv.contrib.celery.guard",
+    "raftkv.contrib.celery.task_consumer",
     "raftkv.contrib.celery.unusable",
 ]
 
@@ -30,6 +31,7 @@ from raftkv.contrib.celery.beat import Scheduler as Scheduler
 from raftkv.contrib.celery.broker import note_next_task
 from raftkv.contrib.celery.calls import unless_full
 from raftkv.contrib.celery.guard import guard
+from raftkv.contrib.celery.task_consumer import prepare_task_consumers
 from raftkv.contrib.celery.unusable import keep_unusable_tasks
 from raftkv.contrib.common import become_worker, is_worker
 from raftkv.contrib.error_reports import hide_passwords_from_django
@@ -55,6 +57,7 @@ def _prepare_worker() -> None:
     become_worker(partial(_stop_worker, _main_process()))
     signals.task_received.connect(guard)
     keep_unusable_tasks()
+    prepare_task_consumers()
     hide_passwords_from_django()  # a worker may import Django after this package
     # Celery lets a new worker ask the others which tasks are revoked only with certain brokers. Add raftkv to them.
     if "raftkv" not in Mingle.compatible_transports:

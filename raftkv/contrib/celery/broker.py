@@ -1,6 +1,7 @@
 """The broker's keys, and how a message gets there. Under the prefix `celery/`:
 
 queues/<name>               a work queue; an unacknowledged message is a held job
+applications/...            see applications.py
 broadcasts/<exchange>       the last message of a fanout exchange, which its consumers watch
 bindings/...                see bindings.py
 owners/<queue>              see redis_settings.py

@@ -26,6 +26,7 @@ Tasks, messages and results expire as follows:
 * After a queue's `message_ttl`, `event_queue_ttl` or a message's `expiration`, the cluster deletes the message, unless
   a consumer has taken it.
 * After `result_expires`, the cluster deletes a result, and abandons a chord of which no task has finished for so long.
+  A result with the state `FAILURE` follows `result_failure_expires` if that is set.
 * Downtime of the cluster counts for tasks, messages and results, but not for queues and chords. An expiry of more than
   285 years is shortened to that.
 """
@@ -87,6 +88,9 @@ class Channel(virtual.Channel):
         self._stops: dict[str, list[Callable[[], None]]] = {}
         self._stop_taking: list[Callable[[], None]] = []
         self._prefetch = 0
+        self._free_slots: Callable[[], int] | None = None
+        """Set by `disable_prefetch`."""
+        self._is_delivering = False
 
     # ---- queues and bindings -----------------------------------------------------------------------------------------
 
@@ -244,6 +248,10 @@ class Channel(virtual.Channel):
             self._transport.receiver.wake_consumers()
             self._transport.receiver.wake_connection()
 
+    def disable_prefetch(self, free_slots: Callable[[], int]) -> None:
+        """Take a message only if the pool can run it at once. `free_slots` must be safe from any thread."""
+        self._free_slots = free_slots
+
     def basic_ack(self, delivery_tag: str, multiple: bool = False) -> None:
         self._settle(delivery_tag, is_done=True)
 
@@ -294,11 +302,15 @@ class Channel(virtual.Channel):
         self.basic_recover()
 
     def _prefetch_capacity(self, queue: str) -> float:
-        return self._prefetch - len(self._unacked) if self._prefetch and not self._no_ack[queue] else math.inf
+        capacity = self._prefetch - len(self._unacked) if self._prefetch and not self._no_ack[queue] else math.inf
+        return capacity if self._free_slots is None else min(capacity, self._free_slots())
 
     def _inbox_capacity(self, queue: str) -> float:
-        wanted = self._prefetch_capacity(queue) + self._transport.receiver.extra_prefetch
-        return min(wanted, _MAX_INBOX) - len(self._inbox)
+        # Count in the order in which a message moves, so that the receiver's thread can't miss one.
+        waiting = len(self._inbox)
+        # Without prefetching, the message that is on its way to Celery needs a slot too.
+        extra = self._transport.receiver.extra_prefetch if self._free_slots is None else -self._is_delivering
+        return min(self._prefetch_capacity(queue) + extra, _MAX_INBOX) - waiting
 
     def _mark_delivered(self, delivery: Delivery, no_ack: bool) -> None:
         if no_ack:
@@ -318,6 +330,8 @@ class Channel(virtual.Channel):
         while self._inbox and self._inbox[0].job and not self._transport.receiver.may_begin(self._inbox[0].tag):
             self._requeue([self._inbox[0]])
         if not self._inbox:
+            if self._free_slots is not None:  # a slot may have become free
+                self._transport.receiver.wake_consumers()
             return False
         delivery = self._inbox[0]
         if self._prefetch_capacity(delivery.queue) < 1:
@@ -325,12 +339,16 @@ class Channel(virtual.Channel):
             self._requeue([each for each in self._inbox.copy() if each.job and each.arrived_at < oldest])
             return False
         self._mark_delivered(delivery, self._no_ack[delivery.queue])
+        self._is_delivering = True
         self._inbox.popleft()
         # The receiver may be waiting because the inbox was full, or because it has just counted this delivery both in
         # the inbox and as unacknowledged.
         if not self._inbox:
             self._transport.receiver.wake_consumers()
-        self._transport._deliver(delivery.payload, delivery.queue)
+        try:
+            self._transport._deliver(delivery.payload, delivery.queue)
+        finally:
+            self._is_delivering = False
         return True
 
 
@@ -363,7 +381,7 @@ class Transport(virtual.Transport):
         self.declarations = Declarations(self.broker.url, self.bindings, partial(bool, self._callbacks))
         client.declared_entities = self.declarations
         self._poll_s = _INBOX_TIMEOUT_S if FIXTURES.isolation is None else _TEST_POLL_S
-        self._ttl = storable(client.transport_options.get("ttl", 10))
+        self.ttl = storable(client.transport_options.get("ttl", 10))
         limit = self._max_attempts = client.transport_options.get("max_attempts")
         if limit is not None and (type(limit) is not int or limit < 1):
             raise ValueError(f"the transport option max_attempts must be a whole number from 1 on, not {limit!r}")
@@ -377,7 +395,7 @@ class Transport(virtual.Transport):
     @property
     def receiver(self) -> Receiver:
         if self._receiver is None or self._receiver.is_inherited:
-            self._receiver = Receiver(self.broker, self._ttl, self._max_attempts)
+            self._receiver = Receiver(self.broker, self.ttl, self._max_attempts)
         return self._receiver
 
     def follow_test(self) -> None:

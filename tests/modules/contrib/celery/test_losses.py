@@ -120,3 +120,20 @@ def test_applications_with_different_prefixes_of_redis_cannot_share_a_queue(url,
     with pytest.raises(ValueError, match="rename it to key_prefix"):
         send("blog", "celery")
     assert (jobs(client, prefix).count(), len(client.keys(f"{prefix}owners/"))) == (2, 2)
+
+
+@slow_test
+@pytest.mark.parametrize("variables", [{}, {"ACKS_EARLY": "1"}])
+def test_worker_without_prefetching_takes_only_the_tasks_that_it_can_run(
+    app, worker_with, client, prefix, tmp_path, variables
+):
+    gate = Gate(tmp_path / "gate")
+    results = [app.tasks["wait"].delay(gate.name) for _ in range(6)]
+    running = worker_with("worker_disable_prefetch = True", **variables)
+    wait_until(lambda: gate.runs == 2, "both processes run a task")
+    assert app.control.inspect(timeout=30, limit=1).reserved() == {"one@test": []}
+    assert jobs(client, prefix).stats().waiting == 4
+    gate.open()
+    for result in results:
+        result.get(30)
+    assert "Ignoring disable_prefetch" not in running.output()

@@ -13,10 +13,12 @@ TTL = 60
 
 
 def make_app(url, prefix):
-    app = Celery("tests", broker=url, backend=url, set_as_current=False)
+    app = Celery(os.environ.get("APP_NAME", "tests") or None, broker=url, backend=url, set_as_current=False)
     app.conf.broker_transport_options = {"key_prefix": prefix, "ttl": int(os.environ.get("TTL", TTL))}
     if "MAX_ATTEMPTS" in os.environ:
         app.conf.broker_transport_options["max_attempts"] = int(os.environ["MAX_ATTEMPTS"])
+    if "SHARE_QUEUES" in os.environ:
+        app.conf.broker_transport_options["share_queues"] = True
     app.conf.result_backend_transport_options = {"key_prefix": prefix}
     app.conf.task_acks_late = "ACKS_EARLY" not in os.environ
     app.conf.task_track_started = True
