@@ -4,9 +4,10 @@ __lazy_modules__ = ["cronsim", "zoneinfo"]  # a clone may lack cronsim
 
 import hashlib
 from contextlib import suppress
-from datetime import UTC, datetime, tzinfo
+from datetime import UTC, datetime, timedelta, tzinfo
 from datetime import timezone as fixed_offset
 from itertools import takewhile
+from typing import Final
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError, available_timezones
 
 from cronsim import CronSim, CronSimError
@@ -14,6 +15,10 @@ from cronsim import CronSim, CronSimError
 from raftkv.client.arguments import check_type
 from raftkv.client.coordination.schedules.cron_syntax import excerpt, refusal, translate
 from raftkv.client.errors import WrongType, WrongValue
+
+_MINUTE_S: Final = 60
+_DAY_S: Final = 24 * 3600
+_EPOCH: Final = datetime(1970, 1, 1)
 
 
 class DueTimes:
@@ -24,9 +29,9 @@ class DueTimes:
         fields = translate(expression)
         words = fields.split()
         self.has_seconds = len(words) == 6
-        # cronsim handles daylight saving time only for five fields, so it gets the seconds separately.
         seconds = words.pop(0) if self.has_seconds else "0"
         self._minutes = " ".join(words)
+        self._has_fixed_times = not any(field.startswith("*") for field in words[:2])
         self._zone = _zone_of(timezone)
         self.zone_name = str(self._zone)
         canonical = " ".join([*fields.upper().split(), self.zone_name])
@@ -44,22 +49,39 @@ class DueTimes:
 
     def next_after(self, time: float) -> int:
         """Return the first due time after this time."""
-        start = int(time) - self._seconds[-1]
-        while minute := next(self._iterate(self._minutes, datetime.fromtimestamp(start, self._zone)), None):
-            for second in self._seconds:
-                if (due := int(minute.timestamp()) + second) > time:
-                    return due
-            # In an hour that is repeated, cronsim may return a time of its first pass. Its iteration would even do that
-            # for ever if the clocks change within an hour, so begin a new one.
-            start += 60
-        raise WrongValue(f"the cron expression {excerpt(self.expression)} never matches")
+        # cronsim gets only naive times, since it assumes that the clocks change by an hour, on the hour. Begin early
+        # enough to include the times that the clocks have just skipped, or are about to repeat.
+        start = int(time) - _MINUTE_S
+        offset = min(self._offset_at(each) for each in (start, start + _DAY_S))
+        due_times = []
+        for minute in self._iterate(self._minutes, _EPOCH + timedelta(seconds=start) + offset):
+            passes = self._passes_of(minute)
+            due_times += [due for each in passes for second in self._seconds if (due := each + second) > time]
+            if passes and passes[0] + self._seconds[-1] > time:
+                break
+        if not due_times:
+            raise WrongValue(f"the cron expression {excerpt(self.expression)} never matches")
+        return min(due_times)
+
+    def _offset_at(self, time: int) -> timedelta:
+        return datetime.fromtimestamp(time, self._zone).utcoffset() or timedelta()
+
+    def _passes_of(self, minute: datetime) -> list[int]:
+        """Return when a minute of the local time is due, in ascending order.
+
+        As in Debian's cron, an expression whose minute or hour begins with `*` follows the clocks. Any other is due
+        once: in the first pass of a repeated time, and right after a skipped one."""
+        while True:
+            first, second = (int(minute.replace(tzinfo=self._zone, fold=fold).timestamp()) for fold in (0, 1))
+            is_skipped = first > second  # PEP 495
+            if not self._has_fixed_times:
+                return [] if is_skipped else sorted({first, second})
+            if not is_skipped:
+                return [first]
+            minute += timedelta(minutes=1)
 
     def latest_between(self, after: float, until: float) -> int | None:
-        """Return the last due time that is later than `after` and not later than `until`; None if there is none.
-
-        This bisects with `next_after`, since cronsim treats a change of the clocks differently when it iterates
-        backwards.
-        """
+        """Return the last due time that is later than `after` and not later than `until`; None if there is none."""
         latest = None
         end = until
         while after < end:

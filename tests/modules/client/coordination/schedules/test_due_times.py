@@ -2,12 +2,15 @@
 
 import re
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
-from zoneinfo import ZoneInfo
+from itertools import pairwise
+from zoneinfo import ZoneInfo, available_timezones
 
 import pytest
+from cronsim import CronSim
 
 from raftkv import WrongType, WrongValue
 from raftkv.client.coordination.schedules.due_times import DueTimes
+from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT
 
 SPRING = datetime.fromisoformat("2027-03-28 00:00+01:00").timestamp()
@@ -61,6 +64,50 @@ def test_schedule_goes_on_if_the_clocks_go_back_within_an_hour():
     last = datetime.fromisoformat("2027-04-04 03:44+13:45").timestamp()
     times = DueTimes("* 3 * * *", "Pacific/Chatham", last)
     assert last < times.next_after(last) < last + 3600
+
+
+def changes_in(zone, year):
+    """The zone's changes of the clocks, each as the last midnight in UTC before it and the offsets around it."""
+    days = [datetime(year, 1, 1, tzinfo=UTC) + timedelta(day) for day in range(366)]
+    offsets = [day.astimezone(zone).utcoffset() for day in days]
+    return tuple((day, *pair) for day, pair in zip(days, pairwise(offsets), strict=False) if pair[0] != pair[1])
+
+
+def runs_minute_by_minute(expression, zone, start, end):
+    """What Debian's cron does: it wakes each minute, and a job with fixed times runs for each minute that the clocks
+    have passed for the first time."""
+    fields = expression.split()
+    parsed = CronSim(expression, start)
+    is_fixed = "*" not in fields[0] + fields[1]
+    minute = timedelta(minutes=1)
+    latest = start.astimezone(zone).replace(tzinfo=None)
+    while (start := start + minute) < end:
+        local = start.astimezone(zone).replace(tzinfo=None)
+        passed = [local - minute * back for back in range((local - latest) // minute)] if is_fixed else [local]
+        latest = max(latest, local)
+        if any(each.minute in parsed.minutes and each.hour in parsed.hours for each in passed):
+            yield int(start.timestamp())
+
+
+def check_around_changes(zones):
+    examples = {change: zone for zone in zones for change in changes_in(zone, 2027)}
+    for (day, *_), zone in examples.items():
+        start, end = day - timedelta(hours=6), day + timedelta(hours=40)
+        for times in "*/15 12", "*/20 1-3", "10 *", "*/45 */2", "0 0", "30 2", "15,50 0-3,23":
+            expected = [*runs_minute_by_minute(f"{times} * * *", zone, start, end)]
+            due_times = DueTimes(f"{times} * * *", zone, start.timestamp())
+            for before, due in pairwise([int(start.timestamp()), *expected]):
+                moments = [before, (before + due) // 2, due - 1]
+                assert [*map(due_times.next_after, moments)] == [due] * 3, (zone, times, due_times.show(due))
+
+
+def test_due_times_are_those_of_a_cron_that_wakes_each_minute():
+    check_around_changes(map(ZoneInfo, ["Australia/Lord_Howe", "Pacific/Chatham", "Antarctica/Troll"]))
+
+
+@slow_test
+def test_due_times_are_those_of_a_cron_that_wakes_each_minute_in_all_zones():
+    check_around_changes(map(ZoneInfo, sorted(available_timezones())))
 
 
 def test_span_includes_only_its_end():
