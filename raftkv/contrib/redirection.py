@@ -7,7 +7,6 @@ create the adapter's client again by itself.
 import os
 import re
 import threading
-import warnings
 from collections.abc import Iterable
 from typing import Any, Final
 
@@ -25,13 +24,13 @@ _NOT_ACTIVE: Final = (
     "this would reach the real raftkv cluster, since the test's cluster is not active yet, or no longer: "
     f"{_ISOLATE}, or move the call into a fixture that requests raft_cluster or shared_raft_cluster"
 )
-_warned: Final[set[str]] = set()
+_OTHER_FIX: Final = f"{_ISOLATE}, or take the adapter's location from RAFTKV_URL"
 
 
 def fixture_url(location: Location) -> str | None:
     """Return the URL that replaces this location in a test, or None if the location is to be used as it is. Raises
-    RuntimeError if a test would reach the real cluster while no fixture is active: in its setup or teardown, or from a
-    thread that has outlived the test. Also raises it after the end of an isolated session."""
+    RuntimeError if a test with a fixture would reach a real cluster: by another location than RAFTKV_URL, in its setup
+    or teardown, or from a thread that has outlived it. Also raises it after the end of an isolated session."""
     is_isolated = FIXTURES.isolation is not None
     if not (FIXTURES.former_urls or is_isolated):
         return None
@@ -60,7 +59,8 @@ def fixture_url(location: Location) -> str | None:
         if not _is_test_cluster(_default_addresses() if is_empty else addresses):
             raise RuntimeError(_NOT_ACTIVE)
     elif active and not _is_test_cluster(addresses):
-        _warn_once(", ".join(addresses) or options["profile"])
+        place = ", ".join(addresses) or options["profile"]
+        raise RuntimeError(f"this would reach {place}, not the raftkv cluster of the test's fixture: {_OTHER_FIX}")
     return None
 
 
@@ -129,12 +129,3 @@ def _comparable(location: Location, is_strict: bool) -> tuple[str, set[str]] | N
         return place, {option for name, option in options.items() if name not in _KEPT_OPTIONS}
     has_address = bool(place.rpartition("@")[2].removeprefix("raftkv://"))
     return place, {option for name, option in options.items() if name in _IDENTIFYING_OPTIONS and not has_address}
-
-
-def _warn_once(place: str) -> None:
-    if place not in _warned:
-        advice = f"{_ISOLATE}, or take the adapter's location from RAFTKV_URL"
-        text = f"an adapter of raftkv uses {place}, not the cluster of the test's fixture: {advice}"
-        warnings.warn(text, RuntimeWarning, stacklevel=1)
-        # Mark the place only after `warn` has returned: if warnings are errors, each call has to fail.
-        _warned.add(place)

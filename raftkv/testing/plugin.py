@@ -19,9 +19,9 @@ The option has these rare cases:
   that is routed by a binding which only the worker declares.
 
 Without the option, an adapter uses a fixture's cluster only while its test runs, and only if its location is empty or
-is the value that RAFTKV_URL had before the test, apart from the URL's options. It keeps any other location, and issues
-a RuntimeWarning. In code that runs before the cluster's set-up or after its end, as in `setUpClass`, the adapter raises
-RuntimeError.
+is the value that RAFTKV_URL had before the test, apart from the URL's options. With any other location than that of a
+`RaftCluster`, the adapter raises RuntimeError before it sends anything. It also does so in code that runs before the
+cluster's set-up or after its end, as in `setUpClass`.
 """
 
 # pytest 8.4.0 and earlier evaluate the annotations of all fixtures, and would fail wherever raftkv is installed.

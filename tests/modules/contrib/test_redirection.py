@@ -96,10 +96,10 @@ def test_setup_and_teardown_around_the_fixture_do_not_reach_the_real_cluster(run
 
 
 @slow_test
-def test_other_location_is_respected_with_one_warning_unless_it_is_a_test_clusters(run_tests):
+def test_other_location_is_refused_unless_it_is_a_test_clusters(run_tests):
     output, keys = run_tests(
         """
-        import os, warnings, pytest
+        import os, pytest
         from raftkv.contrib.django import Cache
         from raftkv.testing import RaftCluster
 
@@ -108,14 +108,9 @@ def test_other_location_is_respected_with_one_warning_unless_it_is_a_test_cluste
 
         def test_other(shared_raft_cluster):
             for location in other, other, bare:
-                with warnings.catch_warnings(), pytest.raises(RuntimeWarning):
-                    warnings.filterwarnings("error", "an adapter of raftkv")
+                with pytest.raises(RuntimeError, match="not the raftkv cluster of the test.*raftkv_isolated") as caught:
                     Cache(location, {}).set("refused", 1)
-            with pytest.warns(RuntimeWarning, match="not the cluster of the test.*raftkv_isolated") as caught:
-                Cache(other, {}).set("key", 1)
-                Cache(other, {}).get("key")
-            assert len(caught) == 1
-            assert "real" not in str(caught[0].message)  # the password
+                assert "real" not in str(caught.value)  # the password
 
         def test_second_cluster(shared_raft_cluster):
             with RaftCluster(1) as second:
@@ -124,7 +119,7 @@ def test_other_location_is_respected_with_one_warning_unless_it_is_a_test_cluste
         """
     )
     assert "2 passed in" in output
-    assert keys == [b"django/cache//:1:key"]
+    assert keys == []
 
 
 @slow_test
