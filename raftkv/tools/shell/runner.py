@@ -220,8 +220,11 @@ class Shell:
         finally:
             with suppress(Error):  # the lease was lost, or will expire
                 self.call(lambda _: held.release())
-        self.status = status or self.status
-        self._printer.value(ExitStatus(status))
+        if status:
+            failure = OutcomeUnknown(f"the program has exited with the status {status}", "UNKNOWN")
+            self._fail_with(ExitStatus(status), failure, status)
+        else:
+            self._printer.value(ExitStatus(0))
         if received:
             raise interrupted_by(received, status)
 
@@ -242,12 +245,16 @@ class Shell:
 
     def _respond(self, command: str, value: Value) -> None:
         if command == "STATUS" and _are_all_unreachable(value):
-            self.status = 1
-            self._printer.value_of_failure(value, NotApplied(f"all members are unreachable; {NOT_READ}", "UNAVAILABLE"))
+            self._fail_with(value, NotApplied(f"all members are unreachable; {NOT_READ}", "UNAVAILABLE"))
+        elif command == "DOCTOR" and isinstance(value, Report) and value.has_failed:
+            self._fail_with(value, NotApplied("DOCTOR has found problems, which are in `value`", "FAILED_PRECONDITION"))
         else:
             self._printer.value(value)
-            if command == "DOCTOR" and isinstance(value, Report) and value.has_failed:
-                self.status = 1
+
+    def _fail_with(self, value: Value, error: Error, status: int = 1) -> None:
+        """Respond to a command that has failed, but still has a value."""
+        self.status = status
+        self._printer.value_of_failure(value, error)
 
     def _note(self, command: str, hint: str) -> None:
         """Print a hint for the user. If stderr is not a terminal, print only the first hint for each command."""

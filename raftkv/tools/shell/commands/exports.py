@@ -11,9 +11,11 @@ from raftkv.client.arguments import range_of_prefix
 from raftkv.client.client import Client
 from raftkv.client.internal import run_on_store
 from raftkv.client.store import RemoteStore
+from raftkv.common.protocol.key_ranges import quoted
 from raftkv.common.protocol.started_marks import is_started_hold
 from raftkv.common.system.progress import counting
 from raftkv.common.system.text_file import NotText
+from raftkv.tools.console.arguments import program_name
 from raftkv.tools.console.streams import is_terminal
 from raftkv.tools.console.words import UsageError
 from raftkv.tools.shell.commands.export_lines import ExportedKey, encode_line, parse_lines
@@ -21,11 +23,24 @@ from raftkv.tools.shell.commands.file_names import to_file_name
 from raftkv.tools.shell.commands.importing import BATCH_BYTES, Import
 from raftkv.tools.shell.commands.keys import read_pages
 from raftkv.tools.shell.commands.old_keys import OldKeyAt, from_backup, from_history, live_keys, restorable
-from raftkv.tools.shell.responses import JsonLines
+from raftkv.tools.shell.responses import JsonLines, notify
 
 
 def export_keys(
     client: Client, prefix: bytes = b"", revision: int | None = None, backup: Path | None = None, jobs: bool = False
+) -> Iterator[JsonLines]:
+    is_empty = True
+    for lines in _export(client, prefix, revision, backup, jobs):
+        is_empty = False
+        yield lines
+    if is_empty:
+        reason = f"no key to export begins with {quoted(prefix)}" if prefix else "there are no keys to export"
+        example = f"{program_name()} EXPORT [prefix] > data.jsonl"
+        notify(f"warning: {reason}; EXPORT prints the keys, so write a file with: {example}")
+
+
+def _export(
+    client: Client, prefix: bytes, revision: int | None, backup: Path | None, jobs: bool
 ) -> Iterator[JsonLines]:
     if backup is not None:
         yield from _lines_of(restorable(_counted(from_backup(backup, prefix, revision)), jobs))

@@ -94,7 +94,7 @@ def test_doctor_names_the_missing_member_to_programs(cluster, capfd):
     stopped.kill()
     assert main([cluster.leader().address, "doctor", "--json"]) == 1
     reply = json.loads(capfd.readouterr().out)
-    assert reply["ok"]
+    assert (reply["ok"], reply["code"]) == (False, "FAILED_PRECONDITION")
     assert [(each["name"], each["members"]) for each in reply["value"]] == [("unreachable", [stopped.id])]
     assert [*reply["value"][0]] == ["level", "name", "problem", "mend", "members"]
 

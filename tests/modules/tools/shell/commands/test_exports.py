@@ -42,6 +42,15 @@ def test_text_stays_text_and_keys_keep_their_time_to_live(run, client, tmp_path)
     assert 4400 < client.ttl(b"\xff") <= 5000
 
 
+def test_export_without_keys_says_so_and_shows_how_to_write_a_file(run, client):
+    client.set("key", "value")
+    done = run("EXPORT", "data.jsonl")
+    assert (done.status, done.out) == (0, b"")
+    assert b"begins with 'data.jsonl'" in done.errors
+    assert b"EXPORT [prefix] > data.jsonl" in done.errors
+    assert run("EXPORT", "k").errors == b""
+
+
 def test_export_is_of_one_revision(run, client, monkeypatch):
     monkeypatch.setattr("raftkv.tools.shell.commands.keys._FEW_KEYS", 1)
     client.transaction(then=[Put("a", "old"), Put("b", "old")])

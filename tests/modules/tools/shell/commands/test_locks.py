@@ -60,7 +60,8 @@ def test_addresses_may_come_from_the_environment(node, monkeypatch):
 
 def test_json_has_the_exit_status_and_leaves_the_output_to_standard_error(run, capfd):
     done = run("--json", "LOCK", "nightly", *shell("echo hello; exit 4"))
-    assert (done.status, json.loads(done.out)) == (4, {"ok": True, "value": 4})
+    reply = json.loads(done.out)
+    assert (done.status, reply["ok"], reply["value"], reply["outcome"]) == (4, False, 4, "unknown")
     assert capfd.readouterr() == ("", "hello\n")
 
 
