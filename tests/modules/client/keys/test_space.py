@@ -54,6 +54,16 @@ def test_idle_cluster_evicts_the_excess_of_a_new_quota_and_a_watch_sees_deletion
     assert client.keys("many") == [b"many0"]
 
 
+def test_delete_prefix_spares_the_holders_of_locks(client, monkeypatch):
+    monkeypatch.setattr("raftkv.client.keys.space._STEP_KEYS", 1)  # so that some pages have only a lock's key
+    with client.lock("orders"), client.semaphore("orders/slots", 1):
+        client.set("orders/1", "")
+        client.set("orders/694d7f01c2a3b5e8", "looks like the key of a lock", ttl=600)
+        assert client.delete_prefix("orders/") == 2
+        assert not client.lock("orders").acquire(blocking=False)
+        assert not client.semaphore("orders/slots", 1).acquire(blocking=False)
+
+
 @pytest.mark.parametrize(
     "delete",
     [
@@ -170,7 +180,7 @@ def test_user_neither_lifts_a_quota_of_root_nor_evicts_or_sees_the_keys_of_other
                 ann.delete_prefix("a")
             root.set_quota("secret/", 5000)
             root.set("secret/a", bytes(4500))
-            assert "a prefix takes 93%" in diagnose(ann).text()
+            assert "93%" not in diagnose(ann).text()
         assert "the prefix 'secret/' takes 93%" in diagnose(root).text()
         cluster.clear()
         assert root.quotas() == []
