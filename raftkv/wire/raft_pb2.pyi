@@ -663,7 +663,7 @@ class UsageRequest(_message.Message):
     def __init__(self, prefix: _Optional[bytes] = ..., only_quotas: _Optional[bool] = ...) -> None: ...
 
 class UsageResponse(_message.Message):
-    __slots__ = ("keys", "size", "parts", "quotas")
+    __slots__ = ("keys", "size", "parts", "quotas", "state_bytes", "quota_bytes")
     class Part(_message.Message):
         __slots__ = ("name", "keys", "size")
         NAME_FIELD_NUMBER: _ClassVar[int]
@@ -692,11 +692,15 @@ class UsageResponse(_message.Message):
     SIZE_FIELD_NUMBER: _ClassVar[int]
     PARTS_FIELD_NUMBER: _ClassVar[int]
     QUOTAS_FIELD_NUMBER: _ClassVar[int]
+    STATE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    QUOTA_BYTES_FIELD_NUMBER: _ClassVar[int]
     keys: int
     size: int
     parts: _containers.RepeatedCompositeFieldContainer[UsageResponse.Part]
     quotas: _containers.RepeatedCompositeFieldContainer[UsageResponse.Quota]
-    def __init__(self, keys: _Optional[int] = ..., size: _Optional[int] = ..., parts: _Optional[_Iterable[_Union[UsageResponse.Part, _Mapping]]] = ..., quotas: _Optional[_Iterable[_Union[UsageResponse.Quota, _Mapping]]] = ...) -> None: ...
+    state_bytes: int
+    quota_bytes: int
+    def __init__(self, keys: _Optional[int] = ..., size: _Optional[int] = ..., parts: _Optional[_Iterable[_Union[UsageResponse.Part, _Mapping]]] = ..., quotas: _Optional[_Iterable[_Union[UsageResponse.Quota, _Mapping]]] = ..., state_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ...) -> None: ...
 
 class BeforeDeletionRequest(_message.Message):
     __slots__ = ("prefix", "only_asks")

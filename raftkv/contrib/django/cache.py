@@ -4,8 +4,10 @@ With the option MAX_BYTES, each process sets the cache's quota at its first call
 because root has set another quota, the process logs a warning and continues. The cache raises ImproperlyConfigured if
 it has this option and the same KEY_PREFIX as the sessions.
 
-If the cluster refuses a value because it is too large or the store is full, `set` deletes the key's old value, which
-would be outdated, and logs a warning. `set_many` does the same, and returns the keys that it could not store. `add`
+Without a quota, `set`, `set_many` and `get_or_set` store only sessions and integers once the store is three quarters
+full (cache_space.py). If a value is not stored for that reason, or because the cluster refuses it as too large or for
+lack of space, `set` deletes the key's old value, which would be outdated, and logs a warning. `set_many` does the same,
+and returns the keys that it could not store. `get_or_set` still returns its value. If the cluster refuses an `add`, it
 returns False in a cache with MAX_BYTES, and otherwise raises `raftkv.Error`. If the cluster refuses a changed session,
 the old session stays, and saving raises the error. This does not apply to the engine `cached_db`, which also keeps the
 sessions in the database.
@@ -17,7 +19,7 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from functools import wraps
 from itertools import batched
-from typing import Any, Final, cast
+from typing import Any, Final, NamedTuple, cast
 
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
@@ -25,6 +27,7 @@ from raftkv import Client, Error, NotApplied
 from raftkv.client.internal import put_if_exists
 from raftkv.contrib.common import LOG, SharedClient, fitting, is_outage, storable, warn_once
 from raftkv.contrib.django.cache_quota import keep_quota, prefix_of
+from raftkv.contrib.django.cache_space import admit
 from raftkv.contrib.django.checks import SENTRY_HINT, SENTRY_PROBLEM, breaks_sentry
 
 _STEP_KEYS: Final = 500
@@ -34,6 +37,15 @@ _SESSION: Final = re.compile(r"django\.contrib\.sessions\.cache(?!d_db)")
 """Matches the start of the key of a session whose only copy is in the cache."""
 _COUNTER: Final = b"I%d\n."
 """An integer in pickle's protocol 0. The cluster can add to it, and `pickle.loads` reads it."""
+
+
+class _Entry(NamedTuple):
+    key: Any
+    name: bytes
+    """The key in the store."""
+    data: bytes
+    is_essential: bool
+    """Whether it is a session or a counter, which a program cannot compute again."""
 
 
 def _is_counter(value: Any) -> bool:
@@ -121,10 +133,44 @@ class Cache(BaseCache):
         # These two lines are outside the `try` block: their errors do not mean that the value was refused.
         client = self._client
         ttl = ttl and math.ceil(ttl)
+        entry = self._entry(key, value, version)
         try:
-            client.set(self._key(key, version), _pickled(value), ttl)
+            if self._without_space([entry]):
+                client.delete(entry.name)
+            else:
+                client.set(entry.name, entry.data, ttl)
         except NotApplied as error:
             self._drop_refused(key, version, error)
+
+    def get_or_set(self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
+        if (value := self.get(key, self._missing_key, version)) is not self._missing_key:
+            return value
+        value = default() if callable(default) else default
+        self._add_if_it_fits(key, value, timeout, version)
+        return self.get(key, value, version)  # another caller may have added the key first
+
+    @_in_outage()
+    def _add_if_it_fits(self, key: Any, value: Any, timeout: Any, version: int | None) -> None:
+        try:
+            if not self._without_space([self._entry(key, value, version)]):
+                self.add(key, value, timeout, version)
+        except NotApplied as error:
+            if error.code not in _TOO_LARGE:
+                raise
+            LOG.warning("raftkv: a value is not cached: %s", error)
+
+    def _entry(self, key: Any, value: Any, version: int | None) -> _Entry:
+        is_essential = _is_counter(value) or _SESSION.match(str(key)) is not None
+        return _Entry(key, self._key(key, version), _pickled(value), is_essential)
+
+    def _without_space(self, entries: Iterable[_Entry]) -> list[Any]:
+        """Return the keys of the entries that would take the last quarter of the store, and may not."""
+        if not (optional := [entry for entry in entries if not entry.is_essential]):
+            return []
+        admitted = admit(self._client, self._prefix, [len(entry.name) + len(entry.data) for entry in optional])
+        if not all(admitted):
+            warn_once(f"the store is three quarters full, so the cache {self._prefix} skips entries: set its MAX_BYTES")
+        return [entry.key for entry, is_admitted in zip(optional, admitted, strict=True) if not is_admitted]
 
     @_in_outage()
     def set_if_exists(
@@ -198,10 +244,13 @@ class Cache(BaseCache):
         if (ttl := self.get_backend_timeout(timeout)) == 0:
             self.delete_many(data, version)
             return []
-        items = [(key, self._key(key, version), _pickled(value)) for key, value in data.items()]
+        entries = [self._entry(key, value, version) for key, value in data.items()]
         refused = []
-        for some in batched(items, _STEP_KEYS):
-            for key, write in [(key, self._client.set_async(name, value, ttl=ttl)) for key, name, value in some]:
+        for some in batched(entries, _STEP_KEYS):
+            refused += (skipped := self._without_space(some))
+            self.delete_many(skipped, version)
+            stored = [each for each in some if each.key not in skipped]
+            for key, write in [(each.key, self._client.set_async(each.name, each.data, ttl=ttl)) for each in stored]:
                 try:
                     write.result()
                 except NotApplied as error:

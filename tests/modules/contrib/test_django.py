@@ -85,6 +85,35 @@ def test_cache_with_max_bytes_evicts_its_oldest_values_and_skips_one_that_cannot
     assert ([*pages.get_many(range(10))], cache.get("session")) == ([7, 8], "ann")
 
 
+def test_cache_without_a_quota_leaves_a_quarter_of_the_store_to_others(monkeypatch):
+    monkeypatch.setattr("raftkv.contrib.django.cache_space._CHECK_S", 0)
+    with RaftCluster(size=1, settings={"MAX_STATE_BYTES": "4 MiB"}) as cluster:
+        client, page = cluster.client(), bytes(100_000)
+        pages = Cache(cluster.addresses, {})
+        pages.set_many(dict.fromkeys("ab", "old"))
+        assert pages.set_many(dict.fromkeys(range(40), page)) == [*range(31, 40)]
+        assert 0.72 < client.usage().size / (4 << 20) <= 0.75
+        client.set("of another program", page)
+        pages.set("a", "new")
+        assert pages.set_many({"b": "new", "hits": 0}) == ["b"]
+        assert pages.get_or_set("c", lambda: "computed") == "computed"
+        assert pages.get_many("abc") == {}
+        pages.set(session := "django.contrib.sessions.cache123", page)
+        assert (pages.incr("hits"), pages.add("lock", "ann"), pages.get(session)) == (1, True, page)
+
+        limited = Cache(cluster.addresses, {"KEY_PREFIX": "limited", "OPTIONS": {"MAX_BYTES": "300 kB"}})
+        limited.set("a", page)
+        assert limited.get("a") == page
+        pages.clear()
+        pages.set("a", "new")
+        assert pages.get("a") == "new"
+
+
+def test_get_or_set_returns_a_value_that_is_too_large(cache):
+    assert cache.get_or_set("key", bytes(2**21)) == bytes(2**21)
+    assert (cache.get_or_set("key", "first"), cache.get_or_set("key", "second")) == ("first", "first")
+
+
 def test_max_bytes_is_an_error_on_the_prefix_of_sessions_or_without_a_unit(url, prefix, client):
     plain = {"BACKEND": "raftkv.contrib.django.Cache", "LOCATION": url, "KEY_PREFIX": prefix}
     both = {"default": plain, "pages": {**plain, "OPTIONS": {"MAX_BYTES": 1 << 20}}}

@@ -156,7 +156,7 @@ class Space:
             let_others_run()
 
     def _with_quotas(self, prefix: bytes, caller: Caller) -> wire.UsageResponse:
-        response = wire.UsageResponse()
+        response = wire.UsageResponse(state_bytes=self._machine.state_bytes, quota_bytes=self._machine.max_state_bytes)
         rights = caller.renewed().rights
         for each in self._machine.quotas.overlapping(prefix):
             if rights.may_read(*prefix_range(each.prefix)):
