@@ -40,7 +40,7 @@ log = logging.getLogger("raftkv")
 type Diagnose = Callable[[bool], Future[dict[str, Any]]]
 """Begins the checks of DOCTOR for the web page, with or without those of the quotas. The future's result is their
 report, as a JSON object."""
-type PageChecks = Callable[[Server], Diagnose]
+type PageChecks = Callable[[Server, Metrics], Diagnose]
 """Creates a node's `Diagnose`. It is called when the page first asks for the report."""
 
 
@@ -212,7 +212,7 @@ class Apis:
 
     @cached_property
     def _diagnose(self) -> Diagnose:
-        return self._page_checks(self._server)
+        return self._page_checks(self._server, self.metrics)
 
 
 def _refuse_http(connection: ServerConnection) -> Http1Refusal:

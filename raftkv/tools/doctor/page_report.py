@@ -11,6 +11,8 @@ from raftkv.client.runtime.threads import start
 from raftkv.common.rpc import StatusCode
 from raftkv.common.rpc.errors import RpcError
 from raftkv.common.system import timed_waits
+from raftkv.server.api.http.exposition import private_names
+from raftkv.server.api.http.metrics import Metrics
 from raftkv.server.services.member_calls import call_member
 from raftkv.server.services.server import Server
 from raftkv.tools.doctor.diagnosis import report_on
@@ -24,7 +26,8 @@ _TIMEOUT_S: Final = 6.0
 class PageReport:
     """Examines the cluster when the web page asks, and does nothing between requests. Safe from any thread."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: Server, metrics: Metrics) -> None:
+        self._metrics = metrics
         self._host = server.host
         self._profiles = server.profiles
         self._lock = threading.Lock()
@@ -46,9 +49,10 @@ class PageReport:
         asked = [start(self._examine, id, address) for id, address in sorted(self._profiles.client_addresses().items())]
         members = [each.result() for each in asked]
         if not shows_quotas:  # the members have responded to a member, which may read everything
+            hidden = private_names(self._metrics.collect())
             for member in members:
                 metrics = member.reply.examination.metrics
-                for name in [name for name in metrics if name.startswith("raftkv_quota_")]:
+                for name in [name for name in metrics if name.partition("{")[0] in hidden]:
                     del metrics[name]
         report = report_on(ExaminedCluster(members))
         return {"summary": report.summary, "findings": [asdict(finding) for finding in report.findings]}

@@ -47,6 +47,11 @@ def readable(metrics: Iterable[Metric], rights: Rights) -> Iterator[Metric]:
         yield each._replace(samples=samples)
 
 
+def private_names(metrics: Iterable[Metric]) -> set[str]:
+    """Return the names of the metrics of which `readable` shows no series to a caller without rights."""
+    return {each.name for each in metrics if each.subjects is not None}
+
+
 def histogram(name: str, series: Durations | Mapping[str, Durations]) -> Metric:
     """Like `metric`, for a histogram. The keys of its samples begin with `_bucket`, `_sum` or `_count`."""
     samples: dict[str, float] = {}

@@ -26,6 +26,7 @@ from raftkv.server.api.http.schedule_metrics import of_schedules, read_schedules
 from raftkv.server.api.http.session import MAX_BODY_BYTES, Handle, Http1Connection, HttpCaller, HttpRequest, Response
 from raftkv.server.api.ports import ONLY_FOR_MEMBERS
 from raftkv.server.api.state_gate import KINDS
+from raftkv.server.services.auth.callers import NO_RIGHTS
 from raftkv.server.services.observation.request_log import REFUSED
 from raftkv.server.services.server import Server
 
@@ -55,6 +56,7 @@ class HttpApi:
         self._metrics = metrics
         self._named_queues = DiskReading(partial(self._of_holds, MAX_LABELS))
         self._unnamed_queues = DiskReading(partial(self._of_holds, 0))
+        self._public_holds = DiskReading(self._of_public_holds)
         probes = Probes(server, metrics.health_checks)
         self._monitoring: dict[str, Handle] = {"/metrics": self._show_metrics, **probes.pages}
         self.pages = {"/version": self._show_version, "/debug/vars": _show_variables, **self._monitoring, **more_pages}
@@ -146,22 +148,29 @@ class HttpApi:
         callers = self._server.callers
         caller = HttpCaller(request)
         if is_for_operators or callers.is_open_to(caller):
-            metrics = self._collect(shows_names=True)
+            metrics = self._collect(self._named_queues, shows_names=True)
         elif callers.state.auth.enabled or callers.needs_init:
-            metrics = exposition.readable(self._collect(shows_names=True), callers.rights_of(caller))
+            rights = callers.rights_of(caller)
+            holds = self._public_holds if rights is NO_RIGHTS else self._named_queues
+            metrics = exposition.readable(self._collect(holds, shows_names=rights is not NO_RIGHTS), rights)
         else:
             # The caller lacks a certificate, and the name of a queue or schedule would reveal a part of protected keys.
-            metrics = self._collect(shows_names=False)
+            metrics = self._collect(self._unnamed_queues, shows_names=False)
         response.respond(200, exposition.page(metrics).encode(), "text/plain; version=0.0.4; charset=utf-8")
 
-    def _collect(self, shows_names: bool) -> Iterator[exposition.Metric]:
+    def _collect(self, holds: DiskReading, shows_names: bool) -> Iterator[exposition.Metric]:
         yield from self._metrics.collect(shows_names)
-        yield from (self._named_queues if shows_names else self._unnamed_queues).collect()
+        yield from holds.collect()
 
     def _of_holds(self, named: int) -> list[exposition.Metric]:
         server = self._server
         queues = of_queues(read_queues(server), named, partial(read_outcomes, server, named))
         return [*queues, of_locks(read_locks(server)), *of_schedules(read_schedules(server), named)]
+
+    def _of_public_holds(self) -> list[exposition.Metric]:
+        """Like `_of_holds`, for a caller without a login. It may see no queue or schedule, so none is read."""
+        queues = of_queues((), 0, partial(read_outcomes, self._server, 0))
+        return [*queues, of_locks(read_locks(self._server)), *of_schedules((), 0)]
 
     def _show_version(self, _: HttpRequest, response: Response) -> None:
         version = self._server.limits.etcd_version

@@ -3,6 +3,7 @@
 import re
 from functools import partial
 from types import SimpleNamespace
+from unittest.mock import Mock
 from urllib.request import urlopen
 from weakref import WeakSet
 
@@ -13,11 +14,12 @@ from raftkv.common.protocol.queue_keys import JOBS, TAKEN
 from raftkv.core.state.auth.rights import PermissionType, Rights
 from raftkv.core.state.coordination.job_outcomes import Outcomes
 from raftkv.core.state.coordination.job_times import EMPTIED_MS, LONG_LIVED_MS
+from raftkv.server.api.http import service
 from raftkv.server.api.http.exposition import readable, values
 from raftkv.server.api.http.queue_metrics import BACKLOG_JOBS, QueueReading, of_queues, read_outcomes, read_queues
 from raftkv.testing import RaftCluster
 from raftkv.wire import raft_pb2 as wire
-from tests.support.processes import free_addresses
+from tests.support.processes import free_addresses, wait_until
 from tests.support.workers import Workplace
 
 
@@ -119,6 +121,14 @@ def test_with_users_only_the_monitoring_port_shows_the_queues_without_a_login(us
         assert counts == ([] if users else ["mail"])
         assert ('queue="mail"' in scrape(cluster.addresses[0])) == (not users)
         assert 'raftkv_queue_jobs{queue="mail",state="delayed"} 1\n' in scrape(monitoring)
+
+
+@pytest.mark.builtin_transport
+def test_caller_without_a_login_makes_the_leader_read_no_queue(monkeypatch):
+    monkeypatch.setattr(service, "read_queues", read := Mock(return_value=()))
+    with RaftCluster(1, users={"root": "secret"}) as cluster:
+        wait_until(lambda: "\nraftkv_lock_longest_hold_seconds 0" in scrape(cluster.addresses[0]), "locks are shown")
+    assert not read.called
 
 
 def test_paused_queue_has_a_label_at_once_and_no_overdue_job():
