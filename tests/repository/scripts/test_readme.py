@@ -43,6 +43,15 @@ class Zsh(Terminal):
         return output
 
 
+def leader_in(status):
+    return re.search(r"(\d) +127.0.0.1:\d+ +leader", status)[1]
+
+
+def test_rpcs_of_the_readme_are_those_of_the_protocol():
+    rpcs = re.findall(r"^rpc .*?;", (ROOT / "README.md").read_text(encoding="utf-8"), re.M)
+    assert [rpc in (ROOT / "raft.proto").read_text(encoding="utf-8") for rpc in rpcs] == [True] * 3
+
+
 def test_commands_of_the_readme_work_in_zsh(tmp_path):
     pytest.importorskip("grpc_tools")
     clone = Clone(copy_project(tmp_path / "clone", compiled=True))
@@ -55,7 +64,7 @@ def test_commands_of_the_readme_work_in_zsh(tmp_path):
     text = re.sub(r"(?<=127.0.0.1:)500\d\d", lambda port: str(int(port[0]) - 50051 + clone.base_port), text)
     quick_start, by_hand, [stubs], [lab] = map(str.splitlines, re.findall(r"^```sh\n(.*?)^```", text, re.M | re.S))
 
-    first_value, log_entries = (
+    failover, log_entries = (
         re.findall(r"^\$ (.*)", block, re.M) for block in re.findall(r"^```console\n(.*?)^```", text, re.M | re.S)
     )
 
@@ -65,11 +74,13 @@ def test_commands_of_the_readme_work_in_zsh(tmp_path):
         started, tested = map(first.run, quick_start)
         assert "leader" in started
         assert "These were the quick tests" in tested
-        first.run(f"export RAFTKV_ADDRESSES=127.0.0.1:{clone.base_port}")  # instead of the default port
-        *_, written, read = map(first.run, first_value)
-        assert "OK" in written
-        assert "blue" in read
-        first.run("unset RAFTKV_ADDRESSES; scripts/stop_cluster.sh")
+        activate, write, kill, read = failover
+        first.run(activate)
+        former = leader_in(first.run(write))
+        assert f"node {former} is dead" in first.run(re.sub(r"\d$", former, kill))
+        assert "blue" in (output := first.run(read)).split()[len(read.split()) :]
+        assert leader_in(output) != former
+        first.run("scripts/stop_cluster.sh")
 
         for shell in (first, *others):
             shell.run(". .venv/bin/activate")
