@@ -65,6 +65,7 @@ class Code(IntEnum):
     PUT_ORDERED_JOB = 42
     PAUSE_QUEUE = 43
     START_JOB = 44
+    FINISH_JOB = 50
 
 
 class Returns(Enum):
@@ -157,6 +158,7 @@ OPERATIONS: Final[dict[int, Row]] = {
         "PAUSE-QUEUE", ops.PauseQueue, Returns.CONDITION, Needs.READ_WRITE, version=11, has_reserve=True
     ),
     Code.ACK_JOB: _of_worker("ACK-JOB", ops.AckJob, Returns.CONDITION, version=8),
+    Code.FINISH_JOB: _of_worker("FINISH-JOB", ops.FinishJob, Returns.CONDITION, version=12),
     Code.RETURN_JOB: _of_worker("RETURN-JOB", ops.ReturnJob, Returns.CONDITION, version=8),
     Code.START_JOB: _of_worker("START-JOB", ops.StartJob, Returns.CONDITION, version=12),
     Code.INCREMENT_EXISTING: Row(

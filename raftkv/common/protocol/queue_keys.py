@@ -39,6 +39,9 @@ CONTROL: Final = TAKEN + b".jobs/"
 PAUSE: Final = CONTROL + b"paused"
 ORDER: Final = CONTROL + b"order/"
 FAILED_ORDER: Final = CONTROL + b"failed/"
+RESULT: Final = CONTROL + b"done/"
+"""Followed by the id of a finished job, this holds its result (job_results.py). A later job with the same id hides the
+result, and the state machine deletes the result when that job is deleted."""
 PAUSED: Final = b"paused 1"
 """The value of the key PAUSE."""
 MAX_ORDERING_KEY_BYTES: Final = 1024

@@ -247,6 +247,20 @@ class AckJob(NamedTuple):
         return below(self.name, JOBS, TAKEN)
 
 
+class FinishJob(NamedTuple):
+    """Like `AckJob`, but the job's outcome (job_results.py) stays for `keep` seconds."""
+
+    name: Key
+    outcome: Value
+    lease: LeaseId
+    revision: Number
+    keep: Seconds
+    id: Tail
+
+    def ranges(self) -> Ranges:
+        return below(self.name, JOBS, TAKEN)
+
+
 class ReturnJob(NamedTuple):
     name: Key
     lease: LeaseId

@@ -22,6 +22,7 @@ from raftkv.common.protocol.versions import DEADLINES_VERSION
 from raftkv.common.rpc.errors import RpcError
 from raftkv.core.state import effects
 from raftkv.core.state.coordination import locks, queues, started_jobs
+from raftkv.core.state.coordination.results import finish_job
 from raftkv.core.state.quotas.admission import surely_fit
 from raftkv.core.state.store import MALFORMED, Store
 
@@ -75,6 +76,7 @@ EFFECTS: Final[dict[int, Callable[[Store, Any], Result]]] = {
     Code.PUT_ORDERED_JOB: queues.put_ordered_job,
     Code.PAUSE_QUEUE: queues.pause_queue,
     Code.ACK_JOB: queues.ack_job,
+    Code.FINISH_JOB: finish_job,
     Code.RETURN_JOB: queues.return_job,
     Code.START_JOB: started_jobs.start_job,
     Code.INCREMENT_EXISTING: effects.increment_existing,

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from raftkv.common.protocol import errors
 from raftkv.common.protocol.lock_keys import SCHEDULE_RECORD, name_of
 from raftkv.common.protocol.operations import DONE, MAX_TTL_S, Code, Fields, Operation, Result, Status
-from raftkv.common.protocol.queue_keys import IN_QUEUES, PRIORITY, TAKEN
+from raftkv.common.protocol.queue_keys import IN_QUEUES, PRIORITY, RESULT, TAKEN
 from raftkv.common.protocol.versions import DEADLINES_VERSION, ORDER_VERSION
 from raftkv.compiling import mypyc_attr
 from raftkv.core.state.activity import Activity
@@ -300,7 +300,8 @@ class Store:
             self.tickets.add(key, new, self.time_ms)
 
     def _index_if_delay(self, key: bytes, record: bytes) -> None:
-        if key.find(TAKEN) >= 0 and key.find(PRIORITY) < 0 and (id := lease_of(record)) not in self.leases:
+        is_delay = key.find(TAKEN) >= 0 and key.find(PRIORITY) < 0 and key.find(RESULT) < 0
+        if is_delay and (id := lease_of(record)) not in self.leases:
             self.delays.add(id, key)
 
     def set_all(self, operations: list[Fields], ttls: Mapping[bytes, int]) -> list[Result]:

@@ -193,7 +193,7 @@ class _KeySample:
         elif code in (Code.PUT_JOB, Code.PUT_JOB_WITH_OPTIONS, Code.PUT_ORDERED_JOB):
             self._put_jobs += 1
             self._put_job_bytes += len(key) + len(value) + len(expected) + KEY_OVERHEAD_BYTES
-        elif code == Code.ACK_JOB:
+        elif code in (Code.ACK_JOB, Code.FINISH_JOB):
             self._acknowledged_jobs += 1
         elif code == Code.REQUEST:
             self._apply_request(decode_request(Operation(Code.REQUEST, key, value, expected)))

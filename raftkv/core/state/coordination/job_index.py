@@ -18,6 +18,7 @@ from raftkv.common.protocol.queue_keys import (
     PAUSE,
     PAUSED,
     PRIORITY,
+    RESULT,
     TAKEN,
     Order,
     decode_order,
@@ -48,11 +49,11 @@ two items for a job with a priority, since it writes the job before the priority
 
 
 class Orphan(NamedTuple):
-    """A job or a failed job that has been deleted, while the key with its order still existed."""
+    """A job or a failed job that has been deleted, while its order or a result with its id still existed."""
 
     name: bytes
     part: bytes
-    """JOBS or FAILED."""
+    """JOBS or FAILED for an order, and RESULT for a result."""
     id: bytes
     create_revision: int
 
@@ -261,6 +262,8 @@ class JobIndex:
     def _note_orphan(self, name: bytes, part: bytes, id: bytes, job: bytes) -> None:
         if self.order_of(name + (ORDER if part == JOBS else FAILED_ORDER) + id, job) is not None:
             self.orphans.append(Orphan(name, part, id, create_revision_of(job)))
+        if part == JOBS and self._find(name + RESULT + id) is not None:
+            self.orphans.append(Orphan(name, RESULT, id, create_revision_of(job)))
 
     def _update_control_key(self, name: bytes, queue: QueueIndex, id: bytes, created: int) -> None:
         if self._dormant is not None:

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from raftkv.common.protocol import signatures as ops
+from raftkv.common.protocol.job_results import decode_result
 from raftkv.common.protocol.operations import DONE, FOR_PINGS, Result, Status
 from raftkv.common.protocol.queue_keys import (
     FAILED,
@@ -19,6 +20,7 @@ from raftkv.common.protocol.queue_keys import (
     PAUSE,
     PAUSED,
     PRIORITY,
+    RESULT,
     TAKEN,
     Order,
     TakenJob,
@@ -28,12 +30,19 @@ from raftkv.common.protocol.queue_keys import (
     with_revision,
 )
 from raftkv.common.protocol.revisions import from_etcd, to_etcd
-from raftkv.common.protocol.versions import DEADLINES_VERSION
+from raftkv.common.protocol.versions import DEADLINES_VERSION, RESULTS_VERSION
 from raftkv.core.state.coordination.holders import check_lease, if_held, use_lease
 from raftkv.core.state.coordination.job_index import Orphan
 from raftkv.core.state.coordination.started_jobs import mark_of, write_failure_record
 from raftkv.core.state.pauses import in_pieces
-from raftkv.core.state.record import KEY_OVERHEAD_BYTES, create_revision_of, lease_of, value_of, version_of
+from raftkv.core.state.record import (
+    KEY_OVERHEAD_BYTES,
+    create_revision_of,
+    lease_of,
+    mod_revision_of,
+    value_of,
+    version_of,
+)
 from raftkv.core.state.store import MALFORMED, NO_SPACE, NOT_DONE, Store
 
 TAKEN_BYTES_PER_ENTRY: Final = 4 << 20
@@ -257,11 +266,15 @@ def _delete_job(store: Store, name: bytes, id: bytes, job: bytes) -> None:
 
 def settle_orders(store: Store) -> None:
     """Delete the orders of the jobs that have just been deleted, at the revision that has just been written. If a job
-    has moved to or from the failed jobs in this revision, its order moves too."""
+    has moved to or from the failed jobs in this revision, its order moves too. The result of an earlier job with the
+    same id is deleted as well."""
     orphans, store.jobs.orphans = store.jobs.orphans, []
     for some in in_pieces(sorted(orphans), store.pause):
         for orphan in some:
             name, part, id, _ = orphan
+            if part == RESULT:
+                _delete_earlier_result(store, name + RESULT + id)
+                continue
             key = name + (ORDER if part == JOBS else FAILED_ORDER) + id
             record = store.find(key)
             if record is None or store.jobs.order_of(key, store.find(name + part + id)) is not None:
@@ -269,6 +282,13 @@ def settle_orders(store: Store) -> None:
             store.delete(key, record, store.revision)
             if (order := decode_order(value_of(record))) and (moved := _moved_order(store, orphan)):
                 store.put(moved, Order(order.key).encode(), 0, store.revision)
+
+
+def _delete_earlier_result(store: Store, key: bytes) -> None:
+    """Delete a result, unless the present revision has written it for the job that it has deleted."""
+    record = store.find(key) if store.cluster_version >= RESULTS_VERSION else None
+    if record is not None and mod_revision_of(record) < store.revision and decode_result(value_of(record)):
+        store.delete(key, record, store.revision)
 
 
 def _moved_order(store: Store, orphan: Orphan) -> bytes | None:

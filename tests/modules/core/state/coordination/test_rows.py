@@ -147,8 +147,9 @@ def draw_operation(draw, machine):
         numbers["id_bytes"], tail = len(tail), tail + draw.choice([b"x", b"y"])
     if code is Code.INCREMENT_EXISTING and kind < 0.8:
         value, tail = b"1", b""
-    of_holders = Code.ACK_JOB, Code.RETURN_JOB, Code.START_JOB, Code.UNLOCK, Code.UNLOCK_SHARED, Code.MARK
-    if kind > 0.8 and code in of_holders:
+    if code is Code.FINISH_JOB and kind > 0.3:
+        value = draw.choice([b"none", b"value 1"])
+    if kind > 0.8 and "revision" in numbers:
         holders = [(id, key) for id in sorted(machine.leases) for key in sorted(machine.leases[id].keys)]
         if holders := [(id, key) for id, key in holders if (b"/.taken/" in key) == ("JOB" in code.name)]:
             numbers["lease"], key = draw.choice(holders)

@@ -183,6 +183,24 @@ SAMPLES = [
     Sample(operation(Code.PAUSE_QUEUE, name=b"q/.jobs/x", pauses=1), {}, Status.MALFORMED),
     Sample(operation(Code.ACK_JOB, **_OF_FIRST), _FIRST_GONE),
     Sample(_START, {b"q/.taken/first": b"started 99 host:7"}),
+    Sample(
+        operation(Code.FINISH_JOB, b"value 7", **_OF_FIRST, keep=5),
+        {**_FIRST_GONE, b"q/.taken/.jobs/done/first": b"done 1 value 7"},
+        upserts=True,
+    ),
+    Sample(
+        operation(Code.FINISH_JOB, b"none", **_OF_FIRST, keep=5),
+        {**_FIRST_GONE, b"q/.taken/.jobs/done/first": b"done 1 none"},
+        upserts=True,
+    ),
+    Sample(
+        operation(Code.FINISH_JOB, b"value " + bytes(300 << 10), **_OF_FIRST, keep=5),
+        {**_FIRST_GONE, b"q/.taken/.jobs/done/first": b"done 1 full"},
+        upserts=True,
+        setup=(operation(Code.SET_QUOTA, name=b"q/", max_bytes=1000),),
+    ),
+    Sample(operation(Code.FINISH_JOB, b"7", **_OF_FIRST, keep=5), {}, Status.MALFORMED),
+    Sample(operation(Code.FINISH_JOB, b"none", **_OF_FIRST), {}, Status.MALFORMED),
     Sample(operation(Code.RETURN_JOB, **_OF_FIRST, delay=5, counts=1), {b"q/.taken/first": b""}),
     Sample(
         operation(Code.RETURN_JOB, **_OF_FIRST, sets_aside=1), {**_FIRST_GONE, b"q/.failed/first": b"value of first"}
