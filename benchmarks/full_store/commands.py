@@ -81,6 +81,7 @@ _SMALL: Final[dict[str, Call]] = {
     "ENQUEUE, CANCEL": _lines("ENQUEUE shop/backlog 1 --id a", "CANCEL shop/backlog a"),
     "CANCEL: by force": lambda shop: _run(shop, f"CANCEL shop/backlog {shop.backlog.put(1)} --force"),
     "FAILED: ten": _lines("FAILED shop/backlog --limit 10"),
+    "JOB": _lines("JOB shop/backlog 00000000"),
     "DISCARD": lambda shop: _run(shop, f"DISCARD shop/backlog {shop.failed_job()}"),
     "RETRY": lambda shop: _run(shop, f"RETRY shop/backlog {shop.failed_job()}"),
     "STATUS": _lines("STATUS"),

@@ -97,6 +97,13 @@ def _clear_queue(shop: Shop) -> None:
     queue.clear()
 
 
+def _retry_queue(shop: Shop) -> None:
+    queue = shop.client.queue("shop/mails")
+    queue.cancel(queue.put(1), force=True)
+    queue.retry_all()
+    queue.clear()
+
+
 def _change_user(shop: Shop) -> None:
     users = shop.admin.users
     users.add("anna", "old")
@@ -191,12 +198,14 @@ _SMALL: Final[dict[str, Call]] = {
     "Job.acking": lambda shop: (shop.backlog.put(1), shop.client.transaction(then=shop.backlog.take().acking())),
     "Job.fail": _fail_job,
     "Queue.job": lambda shop: shop.backlog.job("00000000"),
+    "Queue.wait": lambda shop: shop.backlog.wait(shop.failed_job()),
     "Queue.pause, Queue.resume": lambda shop: (shop.backlog.pause(), shop.backlog.resume()),
     "Queue.count": lambda shop: shop.backlog.count(),
     "Queue.stats": lambda shop: shop.backlog.stats(),
     "Queue.retry": lambda shop: shop.backlog.retry(shop.failed_job()),
     "Queue.failure": lambda shop: shop.backlog.failure("00000000"),
     "Queue.failed: bool": lambda shop: bool(shop.backlog.failed),
+    "Queue.retry_all: one job": _retry_queue,
     "Queue.clear: one job": _clear_queue,
     "Job.set, Job.delete, Job.compare": _hold_job,
     "queue_group, QueueGroup.take, Job.release": lambda shop: (

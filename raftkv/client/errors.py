@@ -99,6 +99,12 @@ class NotHeld(NotApplied, RuntimeError):
     _default_code = "FAILED_PRECONDITION"
 
 
+class WaitTimeout(NotApplied, TimeoutError):
+    """`Queue.wait` has reached its timeout. Programs catch it as `TimeoutError`."""
+
+    _default_code = "DEADLINE_EXCEEDED"
+
+
 class Compacted(NotApplied):
     """The cluster's history no longer has changes that a watch has to report, or the revision of a scan. Newer changes
     have displaced them, or a client has compacted the history."""

@@ -39,6 +39,7 @@ from raftkv.tools.shell.commands.queues import (
     enqueue,
     failed,
     first_jobs,
+    one_job,
     pause,
     preview_discard,
     priority,
@@ -356,6 +357,7 @@ COMMANDS: Final = {
             (1, 1),
             options={"limit": number},
         ),
+        Command("JOB name id", "show the state of one job, and its result if that was kept", one_job, (2, 2)),
         Command(
             "ENQUEUE name value [--priority N] [--delay SECONDS] [--expires SECONDS] [--id ID]",
             "add a job to a queue, and print its id",

@@ -256,6 +256,10 @@ DETAILS: Final[Mapping[str, Details]] = {
         "delayed jobs follow, and last those that wait behind an earlier job of their ordering key. FAILED lists the "
         "failed jobs.",
     ],
+    "JOB": [
+        "A finished job is `done` only if its worker has opened the queue with `keep`, and only for that time. "
+        "Otherwise the command prints (nil). The result is shown as it is stored, which is JSON by default."
+    ],
     "PAUSE": [
         "Jobs that workers have already taken may finish. Jobs can still be added, and their delays and expiry go on. "
         "The pause lasts until RESUME, even if the queue is empty. The command prints 0 if the queue is paused already."
@@ -289,6 +293,8 @@ DETAILS: Final[Mapping[str, Details]] = {
     "RETRY": [
         "Each job goes to the end of the queue, and its count of attempts is reset. The command copies the job, so it "
         "is refused during an alarm, and also if the quota is full and the job does not fit into the quota's reserve.",
+        "The jobs return in the order in which you name them, or with --all in the order in which they failed. If one "
+        "is refused, the later jobs of its ordering key stay failed too.",
     ],
     "DISCARD": [
         "At the prompt, --all asks for confirmation first. It never asks on the command line or in a script.",

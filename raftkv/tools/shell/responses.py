@@ -180,7 +180,19 @@ class Results(NamedTuple):
 
 type Row = bytes | Entry | HeldLock | JobStatus | QueueRow | Quota | ScheduleStatus | NodeStatus | ClusterMember | None
 type Value = (
-    str | bytes | int | Event | LockHolder | Results | Report | Usage | ClientList | Moment | Sequence[Row] | None
+    str
+    | bytes
+    | int
+    | Event
+    | JobStatus
+    | LockHolder
+    | Results
+    | Report
+    | Usage
+    | ClientList
+    | Moment
+    | Sequence[Row]
+    | None
 )
 """The result of a command. "OK" and the help text are str; keys and values are bytes."""
 
@@ -223,6 +235,8 @@ class TextPrinter:
                 self._write(b"DEL " + _words(key))
             case Event(key=key, value=bytes(new)):
                 self._write(b"SET " + _words(key, new))
+            case JobStatus():
+                self._write(_job_line(value))
             case LockHolder():
                 self._write(value.key + b"\n")
             case Usage():
@@ -455,6 +469,8 @@ def _job_line(job: JobStatus) -> bytes:
     text += "" if job.due is None else f", due at {show_time(job.due)}"
     text += "" if job.ordering_key is None else f", ordering key {job.ordering_key}"
     text += ", behind an earlier job" * job.is_blocked
+    text += "" if job.result is None else f", result {to_text(job.result)}"
+    text += "" if job.result_error is None else f", no result: {job.result_error}"
     return _words(to_bytes(job.id)).removesuffix(b"\n") + to_bytes(printable(to_bytes(text))) + b"\n"
 
 

@@ -82,11 +82,11 @@ async def _find_failed(store: RemoteStore, key: bytes, taken_at: int, deadline: 
     return min(found, key=lambda each: each.create_revision, default=None)
 
 
-async def read_record(store: RemoteStore, name: bytes, id: bytes) -> JobFailure | None:
+async def read_record(store: RemoteStore, name: bytes, id: bytes, deadline: float | None = None) -> JobFailure | None:
     """Return the record of the failed job with this id; None if there is no such job, or it has no record."""
     if not is_failed_job(name, name + FAILED + id):
         return None
-    deadline = monotonic() + store.timeout
+    deadline = deadline or monotonic() + store.timeout
     jobs = (await store.range(rpc.RangeRequest(key=name + FAILED + id, keys_only=True), deadline)).kvs
     records = (await store.range(rpc.RangeRequest(key=name + FAILURE_RECORDS + id), deadline)).kvs if jobs else ()
     return decode_record(records[0].value, jobs[0].create_revision) if records else None

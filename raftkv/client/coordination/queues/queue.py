@@ -6,18 +6,21 @@ consumers.py has the methods for workers, and protocol/queue_keys.py describes t
 import itertools
 import os
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final
 
-from raftkv.client.arguments import Seconds, as_bytes, check_type, checked_ttl
+from raftkv.client.arguments import Seconds, as_bytes, check_type, checked_ttl, checked_wait
 from raftkv.client.coordination.holds.leases import LeaseRenewer
 from raftkv.client.coordination.queues.cancellation import cancel_all, cancel_job, discard_failed
 from raftkv.client.coordination.queues.celery_pieces import delete_pieces, deleting_pieces, large_messages
 from raftkv.client.coordination.queues.consumers import AsyncConsumer, Consumer
 from raftkv.client.coordination.queues.failure_records import JobFailure, delete_records, read_record
+from raftkv.client.coordination.queues.forced_cancellation import set_aside
 from raftkv.client.coordination.queues.job_status import JobStatus, read_job
 from raftkv.client.coordination.queues.jobs import Jobs, check_parts, checked_delay
+from raftkv.client.coordination.queues.retrying import retry_all
+from raftkv.client.coordination.queues.waiting import JobWait
 from raftkv.client.errors import NOT_DONE, Error, WrongValue
 from raftkv.client.keys.codecs import Choice
 from raftkv.client.keys.entries import entry_of
@@ -174,8 +177,21 @@ class AsyncQueue[V](AsyncConsumer[V]):
 
     async def job(self, id: str) -> JobStatus | None:
         """Return the state of the job with this id. Returns None if there is none, for example because it has been
-        acknowledged. If a failed job's id has been put again, this describes the new job."""
-        return await read_job(self._store, self._jobs.name, _id_bytes(id))
+        acknowledged and its result is not kept. If an id has been put again, this describes the new job."""
+        return self._decoded(await read_job(self._store, self._jobs.name, _id_bytes(id)))
+
+    async def wait(self, id: str, timeout: Seconds | None = None) -> JobStatus | None:
+        """As `Queue.wait`."""
+        return self._decoded(await self._new_wait(id, timeout).run())
+
+    def _new_wait(self, id: str, timeout: Seconds | None) -> JobWait:
+        return JobWait(self._store, self._jobs.name, _id_bytes(id), checked_wait(timeout))
+
+    def _decoded(self, status: JobStatus | None) -> JobStatus | None:
+        if status is None or status.result is None:
+            return status
+        _, decode = self._jobs.tolerant_codec
+        return replace(status, result=decode(status.result))
 
     async def pause(self) -> bool:
         """Give no further job to any worker until `resume`. Returns False if the queue is paused already.
@@ -188,8 +204,14 @@ class AsyncQueue[V](AsyncConsumer[V]):
         """End a pause. Waiting workers continue at once. Returns False if the queue is not paused."""
         return bool(await self._store.apply(*encode_arguments(ops.PauseQueue(self._jobs.name, 0))))
 
-    async def cancel(self, id: str) -> bool:
-        """Remove a job that waits or is delayed. Returns False if there is none with this id, or a worker holds it."""
+    async def cancel(self, id: str, *, force: bool = False) -> bool:
+        """Remove a job that waits or is delayed. Returns False if there is none with this id, or a worker holds it.
+
+        With `force`, the job moves to `failed` instead, even if a worker holds it. Its handler is not interrupted, but
+        has lost the job, and can no longer acknowledge or return it.
+        """
+        if force:
+            return await set_aside(self._store, self._jobs.name, _id_bytes(id)) is not None
         return await cancel_job(self._store, self._jobs.name, _id_bytes(id))
 
     async def clear(self) -> int:
@@ -222,11 +244,21 @@ class AsyncQueue[V](AsyncConsumer[V]):
                 return True
         return False
 
+    async def retry_all(self) -> int:
+        """Retry all jobs of `failed` in the order in which they failed, and return how many are back in the queue. A
+        job stays failed if its id has been put again and that job is still in the queue.
+
+        This is not atomic. If the cluster refuses a job, for example in a full store, the later jobs of its ordering
+        key stay failed too. The call retries the others, and then raises the error.
+        """
+        self._jobs.seems_empty = False
+        return await retry_all(self._store, self._jobs.name)
+
     async def failure(self, id: str) -> JobFailure | None:
         """Why a worker has set this job of `failed` aside. Returns None if there is no such job, or no record.
 
         A job has no record if its last worker died, used `take` without `Job.fail`, or could not write the record
-        because the store was full, or if `CANCEL --force` has set the job aside. A Celery worker writes a record only
+        because the store was full, or if a forced `cancel` has set the job aside. A Celery worker writes a record only
         for a task that it does not know or cannot read. A record is deleted when you retry or discard the job, or after
         30 days.
         """
@@ -339,6 +371,16 @@ class Queue[V](Consumer[AsyncQueue[V], V]):
         """
         return self._twin.putting(value, delay, id=id, priority=priority, expires=expires, ordering_key=ordering_key)
 
+    def wait(self, id: str, timeout: Seconds | None = None) -> JobStatus | None:
+        """Wait until the job with this id is done or has failed, and return its state as `job` does. It may have ended
+        before the call. A job has failed once it is set aside, so the wait goes on through its retries.
+
+        Returns None if there is no such job, or if it ends without a trace: it is cancelled, it expires, or its
+        worker's queue has no `keep`. Raises TimeoutError after `timeout` seconds, and leaves the job as it is. The call
+        does not poll, and waits through outages.
+        """
+        return self._twin._decoded(self._portal.run(self._twin._new_wait(id, timeout).run()))
+
     @property
     def failed(self) -> View[V]:
         """A mapping from id to value of the jobs that were set aside after `max_attempts` or by `Job.fail`. A
@@ -348,7 +390,7 @@ class Queue[V](Consumer[AsyncQueue[V], V]):
         return _FailedJobs(self)
 
     # Generated from AsyncQueue by scripts/generate_blocking.py, up to the end of the class:
-    # count, stats, job, pause, resume, cancel, clear, retry, failure
+    # count, stats, job, pause, resume, cancel, clear, retry, retry_all, failure
 
     def count(self) -> int:
         """The number of jobs that are neither acknowledged nor set aside."""
@@ -360,7 +402,7 @@ class Queue[V](Consumer[AsyncQueue[V], V]):
 
     def job(self, id: str) -> JobStatus | None:
         """Return the state of the job with this id. Returns None if there is none, for example because it has been
-        acknowledged. If a failed job's id has been put again, this describes the new job."""
+        acknowledged and its result is not kept. If an id has been put again, this describes the new job."""
         return self._portal.call(self._twin.job(id))
 
     def pause(self) -> bool:
@@ -374,9 +416,13 @@ class Queue[V](Consumer[AsyncQueue[V], V]):
         """End a pause. Waiting workers continue at once. Returns False if the queue is not paused."""
         return self._portal.call(self._twin.resume())
 
-    def cancel(self, id: str) -> bool:
-        """Remove a job that waits or is delayed. Returns False if there is none with this id, or a worker holds it."""
-        return self._portal.call(self._twin.cancel(id))
+    def cancel(self, id: str, *, force: bool = False) -> bool:
+        """Remove a job that waits or is delayed. Returns False if there is none with this id, or a worker holds it.
+
+        With `force`, the job moves to `failed` instead, even if a worker holds it. Its handler is not interrupted, but
+        has lost the job, and can no longer acknowledge or return it.
+        """
+        return self._portal.call(self._twin.cancel(id, force=force))
 
     def clear(self) -> int:
         """Cancel all jobs that wait or are delayed, and return their number. This is not atomic, and jobs that are
@@ -389,11 +435,20 @@ class Queue[V](Consumer[AsyncQueue[V], V]):
         job is still in the queue."""
         return self._portal.call(self._twin.retry(id))
 
+    def retry_all(self) -> int:
+        """Retry all jobs of `failed` in the order in which they failed, and return how many are back in the queue. A
+        job stays failed if its id has been put again and that job is still in the queue.
+
+        This is not atomic. If the cluster refuses a job, for example in a full store, the later jobs of its ordering
+        key stay failed too. The call retries the others, and then raises the error.
+        """
+        return self._portal.call(self._twin.retry_all())
+
     def failure(self, id: str) -> JobFailure | None:
         """Why a worker has set this job of `failed` aside. Returns None if there is no such job, or no record.
 
         A job has no record if its last worker died, used `take` without `Job.fail`, or could not write the record
-        because the store was full, or if `CANCEL --force` has set the job aside. A Celery worker writes a record only
+        because the store was full, or if a forced `cancel` has set the job aside. A Celery worker writes a record only
         for a task that it does not know or cannot read. A record is deleted when you retry or discard the job, or after
         30 days.
         """

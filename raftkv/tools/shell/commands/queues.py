@@ -1,4 +1,4 @@
-"""The commands QUEUES, JOBS, ENQUEUE, PAUSE, RESUME, CANCEL, FAILED, RETRY and DISCARD, for work queues."""
+"""The commands QUEUES, JOBS, JOB, ENQUEUE, PAUSE, RESUME, CANCEL, FAILED, RETRY and DISCARD, for work queues."""
 
 __lazy_modules__ = [
     "difflib",
@@ -7,29 +7,23 @@ __lazy_modules__ = [
     "raftkv.client.coordination.queues.job_status",
     "raftkv.client.coordination.queues.retrying",
     "raftkv.client.keys.entries",
-    "raftkv.client.store",
-    "raftkv.common.protocol.celery_jobs",
     "raftkv.tools.doctor.applications",
     "raftkv.tools.shell.commands.interventions",
 ]
 
 import sys
-from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from difflib import get_close_matches
-from itertools import batched, chain
 from typing import Any, Final
 
 from raftkv.client.client import Client
-from raftkv.client.coordination.queues.cancellation import GROUP, discard_failed, discard_jobs
-from raftkv.client.coordination.queues.failure_records import JobFailure, decode_record, delete_records
-from raftkv.client.coordination.queues.job_status import JobStatus, list_jobs
-from raftkv.client.coordination.queues.retrying import FailedJob, in_ordered_groups, retry_group
-from raftkv.client.errors import Error, OutcomeUnknown
-from raftkv.client.internal import async_twin, partly_done, run_on_store
+from raftkv.client.coordination.queues.cancellation import discard_failed, discard_jobs
+from raftkv.client.coordination.queues.failure_records import JobFailure, decode_record
+from raftkv.client.coordination.queues.job_status import JobStatus, list_jobs, read_job
+from raftkv.client.coordination.queues.retrying import retry_all, retry_named
+from raftkv.client.errors import Error
+from raftkv.client.internal import partly_done, run_on_store
 from raftkv.client.keys.entries import Entry
-from raftkv.client.store import RemoteStore
-from raftkv.common.protocol.celery_jobs import original_id
 from raftkv.common.protocol.client_identity import show_process
 from raftkv.common.protocol.json_fields import MAX_EXCEPTION_MESSAGE_BYTES, mark_cut
 from raftkv.common.protocol.lock_keys import bounds
@@ -39,7 +33,6 @@ from raftkv.tools.console.streams import is_terminal
 from raftkv.tools.console.words import UsageError, printable, shown
 from raftkv.tools.doctor.applications import read_queues, show_state
 from raftkv.tools.shell.commands.interventions import cancel_by_force
-from raftkv.tools.shell.commands.keys import scan_keys
 from raftkv.tools.shell.responses import FailedJobs, HeldJob, QueueRow, notify
 from raftkv.wire.raft_pb2 import Hold, QueuesResponse
 
@@ -47,7 +40,6 @@ FAILED_SHOWN: Final = 100
 JOBS_SHOWN: Final = 100
 HOLDS_SHOWN: Final = 100
 _SIMILAR_SHOWN: Final = 5
-_RETRIED_AT_ONCE: Final = 200
 
 
 def queues(client: Client, name: bytes | None = None) -> list[QueueRow]:
@@ -106,6 +98,12 @@ def first_jobs(client: Client, name: bytes, limit: int = JOBS_SHOWN) -> list[Job
         with suppress(Error):  # a hint must not make the command fail
             _suggest_queues(client, name)
     return jobs
+
+
+def one_job(client: Client, name: bytes, id: bytes) -> JobStatus | None:
+    """Run JOB. A result is shown as it is stored, since only the workers know the codec."""
+    client.queue(name)  # checks the name
+    return run_on_store(client, read_job, name, id)
 
 
 def pause(client: Client, name: bytes) -> bool:
@@ -193,68 +191,9 @@ def retry(client: Client, name: bytes, *given: bytes, all: bool = False) -> int:
         raise UsageError("expected RETRY name id ..., or RETRY name --all")
     client.queue(name)  # checks the name
     with counting("jobs retried") as progress:
-        jobs = _failed_revisions(client, name) if all else [(id, 0) for id in given]
-        count = 0
-        for page in batched(jobs, _RETRIED_AT_ONCE):
-            outcomes = _retry_page(client, name, page)
-            count += outcomes.count(True)
-            errors = [each for each in outcomes if isinstance(each, Error)]
-            if errors and (count or any(isinstance(each, OutcomeUnknown) for each in errors)):
-                consequence = f"at least {count} of {len(jobs)} jobs are back in the queue: run it again for the others"
-                raise partly_done(errors[0], consequence)
-            if errors:
-                raise errors[0]
-            progress(count)
-        return count
-
-
-def _retry_page(client: Client, name: bytes, jobs: Sequence[tuple[bytes, int]]) -> list[bool | Error]:
-    """Retry jobs, and return the results and errors. Each job has its id, and the revision at which it has failed. If
-    these are 0, the jobs are retried one by one."""
-    queue = async_twin(client.queue(name))
-
-    async def retry_one(id: Any) -> bool | Error:
-        """The id stays bytes, since it need not be UTF-8."""
-        try:
-            if await queue.retry(id):
-                return True
-            original = original_id(name, id)  # a Celery task that has moved fails under its original id
-            return original is not None and original != id and await queue.retry(original.decode())
-        except Error as error:
-            return error
-
-    async def retry_together(store: RemoteStore, group: list[FailedJob]) -> list[bool | Error]:
-        try:
-            if not await retry_group(store, name, group):
-                return await store.gather(retry_one(job.id) for job in group)
-        except Error as error:
-            return [error]
-        moved.extend(job.id for job in group)
-        return [True] * len(group)
-
-    async def retry_groups(store: RemoteStore, groups: Iterable[list[FailedJob]]) -> list[bool | Error]:
-        outcomes = await store.gather(retry_together(store, group) for group in groups)
-        await store.gather(delete_records(store, name, ids) for ids in batched(moved, GROUP))
-        return [*chain.from_iterable(outcomes)]
-
-    if not jobs[0][1]:
-        return run_on_store(client, RemoteStore.gather, (retry_one(id) for id, _ in jobs))
-    try:
-        values = client.get_many([name + FAILED + id for id, _ in jobs])
-    except Error as error:
-        return [error]
-    moved: list[bytes] = []
-    found = [FailedJob(*job, value) for job, value in zip(jobs, values, strict=True) if value is not None]
-    return run_on_store(client, retry_groups, in_ordered_groups(found))
-
-
-def _failed_revisions(client: Client, name: bytes) -> list[tuple[bytes, int]]:
-    """Return the id and the revision of each failed job, in the order in which they failed.
-
-    All ids are read before any job is retried, since a retried job may fail again.
-    """
-    jobs = sorted((job.mod_revision, job.key) for job in scan_keys(client, name + FAILED))
-    return [(key.removeprefix(name + FAILED), revision) for revision, key in jobs if is_failed_job(name, key)]
+        if all:
+            return run_on_store(client, retry_all, name, progress)
+        return run_on_store(client, retry_named, name, given, progress)
 
 
 def discard(client: Client, name: bytes, *given: bytes, all: bool = False) -> int:

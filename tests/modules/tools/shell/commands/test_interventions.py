@@ -6,9 +6,9 @@ import subprocess
 import pytest
 
 from raftkv import Client, NotApplied, NotHeld
+from raftkv.client.coordination.queues import forced_cancellation
 from raftkv.client.internal import call_leader
 from raftkv.tools.doctor.remedies import with_command
-from raftkv.tools.shell.commands import interventions
 from raftkv.tools.shell.main import main
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.processes import wait_until
@@ -55,16 +55,16 @@ def test_cancel_follows_a_moved_id_only_for_celery(values, client, name, value, 
 
 
 def test_cancel_succeeds_although_the_job_is_taken_and_moved_meanwhile(values, client, monkeypatch):
-    def find_and_interfere(*arguments):
-        found = find(*arguments)
+    async def find_and_interfere(*arguments):
+        found = await find(*arguments)
         if queue.cancel(TASK_ID):
             queue.put(MESSAGE, id=f"{TASK_ID}+2")
         queue.take().release()
         return found
 
-    queue, find = client.queue("c/queues/q"), interventions._find_job
+    queue, find = client.queue("c/queues/q"), forced_cancellation._find_job
     queue.put(MESSAGE, id=TASK_ID)
-    monkeypatch.setattr(interventions, "_find_job", find_and_interfere)
+    monkeypatch.setattr(forced_cancellation, "_find_job", find_and_interfere)
     assert values(f"CANCEL c/queues/q {TASK_ID} --force") == [1]
     assert client.keys("c/") == [f"c/queues/q/.failed/{TASK_ID}".encode()]
 

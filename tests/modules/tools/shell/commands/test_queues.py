@@ -8,9 +8,10 @@ import threading
 import pytest
 
 from raftkv import Entry, NotApplied, Put, QueueStats
-from raftkv.client.coordination.queues.queue import AsyncQueue
+from raftkv.client.coordination.queues import retrying
+from raftkv.client.store import RemoteStore
 from raftkv.testing import RaftCluster
-from raftkv.tools.shell.commands import keys, queues
+from raftkv.tools.shell.commands import queues
 from raftkv.tools.shell.main import main
 from tests.support.processes import ROOT, wait_until
 from tests.support.programs import run_main
@@ -160,14 +161,19 @@ def test_discard_deletes_failed_jobs_and_no_others(run, say, client, mail):
     assert b"no such failed job" in done.errors
 
 
+def test_retry_keeps_the_order_in_which_the_jobs_are_named(say, mail):
+    assert say("RETRY mail b c b a") == "3\n"
+    assert [mail.take(0).id for _ in range(3)] == ["b", "c", "a"]
+
+
 def test_retry_puts_back_the_named_jobs(say, mail):
     assert say("RETRY mail b none a") == "2\n"
     assert ([*mail.failed], mail.count()) == (["c"], 2)
 
 
 def test_retry_of_all_keeps_the_order_of_the_failures(say, mail, monkeypatch):
-    monkeypatch.setattr(keys, "_PAGE_KEYS", 2)
-    monkeypatch.setattr(queues, "_RETRIED_AT_ONCE", 2)
+    monkeypatch.setattr(retrying, "_SCANNED_AT_ONCE", 2)
+    monkeypatch.setattr(retrying, "_RETRIED_AT_ONCE", 2)
     assert say("RETRY mail --all") == "3\n"
     for id in "cab":
         with mail.take(0) as job:
@@ -208,15 +214,14 @@ def test_retry_of_all_moves_many_jobs_in_one_transaction(say, client):
 
 
 def test_retry_that_fails_midway_says_how_far_it_got(refusal, mail, monkeypatch):
-    retry = AsyncQueue.retry
+    transact = RemoteStore.transact
 
-    async def fail_for_c(self, id):
-        if id == b"c":
+    async def fail_for_b(store, request, *arguments):
+        if any(each.request_put.key == b"mail/.jobs/b" for each in request.success):
             raise NotApplied._because("the store is full", "nothing was done", "RESOURCE_EXHAUSTED")
-        return await retry(self, id)
+        return await transact(store, request, *arguments)
 
-    monkeypatch.setattr(AsyncQueue, "retry", fail_for_c)
-    mail.put("again", id="c")  # so that c is retried by itself
+    monkeypatch.setattr(RemoteStore, "transact", fail_for_b)
     line = refusal("RETRY mail --all")
     assert ("at least 2 of 3 jobs are back" in line, "nothing was done" in line) == (True, False)
 
