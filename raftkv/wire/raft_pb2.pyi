@@ -307,7 +307,7 @@ class ServeClientReply(_message.Message):
     def __init__(self, data: _Optional[str] = ..., leader_id: _Optional[int] = ..., success: _Optional[bool] = ..., leader_address: _Optional[str] = ..., results: _Optional[_Iterable[_Union[OperationResult, _Mapping]]] = ..., values: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class ClientRequest(_message.Message):
-    __slots__ = ("id", "batch", "get", "keys", "read_index", "keep_alive", "time_to_live", "statuses_only", "auth_revision", "is_anonymous", "sender", "call", "message", "read", "deadlines")
+    __slots__ = ("id", "batch", "get", "keys", "read_index", "keep_alive", "time_to_live", "statuses_only", "auth_revision", "is_anonymous", "sender", "call", "message", "read", "guards", "deadlines")
     ID_FIELD_NUMBER: _ClassVar[int]
     BATCH_FIELD_NUMBER: _ClassVar[int]
     GET_FIELD_NUMBER: _ClassVar[int]
@@ -322,6 +322,7 @@ class ClientRequest(_message.Message):
     CALL_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     READ_FIELD_NUMBER: _ClassVar[int]
+    GUARDS_FIELD_NUMBER: _ClassVar[int]
     DEADLINES_FIELD_NUMBER: _ClassVar[int]
     id: int
     batch: bytes
@@ -337,8 +338,9 @@ class ClientRequest(_message.Message):
     call: str
     message: bytes
     read: Read
+    guards: bytes
     deadlines: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, id: _Optional[int] = ..., batch: _Optional[bytes] = ..., get: _Optional[_Iterable[bytes]] = ..., keys: _Optional[bytes] = ..., read_index: _Optional[bool] = ..., keep_alive: _Optional[int] = ..., time_to_live: _Optional[int] = ..., statuses_only: _Optional[bool] = ..., auth_revision: _Optional[int] = ..., is_anonymous: _Optional[bool] = ..., sender: _Optional[int] = ..., call: _Optional[str] = ..., message: _Optional[bytes] = ..., read: _Optional[_Union[Read, str]] = ..., deadlines: _Optional[_Iterable[int]] = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., batch: _Optional[bytes] = ..., get: _Optional[_Iterable[bytes]] = ..., keys: _Optional[bytes] = ..., read_index: _Optional[bool] = ..., keep_alive: _Optional[int] = ..., time_to_live: _Optional[int] = ..., statuses_only: _Optional[bool] = ..., auth_revision: _Optional[int] = ..., is_anonymous: _Optional[bool] = ..., sender: _Optional[int] = ..., call: _Optional[str] = ..., message: _Optional[bytes] = ..., read: _Optional[_Union[Read, str]] = ..., guards: _Optional[bytes] = ..., deadlines: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class WaitRequest(_message.Message):
     __slots__ = ("token", "name", "lease", "is_shared", "ended")

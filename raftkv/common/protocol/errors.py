@@ -73,6 +73,7 @@ NAME_OF_OTHER_SHARED_LOCK: Final = _stored(
     StatusCode.FAILED_PRECONDITION,
     "a semaphore and a read-write lock would not exclude each other, and the other one uses the name: use another name",
 )
+LOCK_NOT_HELD: Final = _stored(38, StatusCode.FAILED_PRECONDITION, "lost: the lock that guards this write is not held")
 
 
 def error_of(number: int, details: bytes | None) -> RpcError:

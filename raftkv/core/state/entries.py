@@ -8,6 +8,7 @@ machine refuses all operations of the entry. While authentication is enabled, it
 import struct
 from typing import Final
 
+from raftkv.common.protocol.guards import GUARDED_FORMAT, Guard, split_guards
 from raftkv.common.protocol.operations import Code, Fields, Malformed, codes_of, decode_fields
 from raftkv.core.raft.types import Entry, EntryKind, Proposal
 from raftkv.core.state.text_commands import parse_text
@@ -36,8 +37,8 @@ _GROUPED: Final = frozenset(
 Only the leader reads this set: every release that knows groups applies any operation in them, so a change needs no new
 version."""
 
-Writes = tuple[int, int, int, bytes, list[Fields]]
-"""The auth revision, followed by the result of `decode_fields`."""
+Writes = tuple[int, list[Guard] | None, int, int, bytes, list[Fields]]
+"""The auth revision, the guards if the batch's format has any, and the result of `decode_fields`."""
 
 
 def proposal_of(batch: bytes, auth_revision: int, text: str = "") -> Proposal:
@@ -88,13 +89,16 @@ def decode_writes(entry: Entry) -> Writes:
     auth_revision = UNCHECKED
     if kind is EntryKind.TEXT:
         operation = parse_text(batch.decode())
-        return UNCHECKED, 0, 0, bytes([operation.code]), [operation]
+        return UNCHECKED, None, 0, 0, bytes([operation.code]), [operation]
     if kind is not EntryKind.BATCH:
         if len(batch) < _REVISION.size:
             raise Malformed(f"{len(batch)} bytes are too short for the revision of a checked batch")
         auth_revision = _REVISION.unpack_from(batch)[0]
         batch = batch[_REVISION.size :]
+    guards = None
+    if batch[:1] == GUARDED_FORMAT:
+        batch, guards = split_guards(batch)
     session, lowest_pending, codes, operations = decode_fields(batch)
     if _INCREMENT in codes and kind is not EntryKind.INCREMENTS:
         raise Malformed("an increment in an entry of another kind")
-    return auth_revision, session, lowest_pending, codes, operations
+    return auth_revision, guards, session, lowest_pending, codes, operations

@@ -11,7 +11,7 @@ whether they were applied before.
 """
 
 from collections import OrderedDict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
@@ -28,10 +28,17 @@ from raftkv.common.protocol.operations import (
     Status,
     has_any,
 )
-from raftkv.common.protocol.versions import DEADLINES_VERSION, ORDER_VERSION, QUEUES_VERSION, STATE_VERSION
+from raftkv.common.protocol.versions import (
+    DEADLINES_VERSION,
+    GUARDS_VERSION,
+    ORDER_VERSION,
+    QUEUES_VERSION,
+    STATE_VERSION,
+)
 from raftkv.compiling import mypyc_attr
 from raftkv.core.raft.types import Entry, EntryKind
 from raftkv.core.state.auth.auth import Auth
+from raftkv.core.state.coordination.guards import Execute, GuardedBatch
 from raftkv.core.state.coordination.queues import settle_orders
 from raftkv.core.state.copy_on_write_dict import PARTS, ShardedDict
 from raftkv.core.state.deadlines.clock import NEW_CLOCK, Clock, decode_clock_entry
@@ -67,9 +74,6 @@ _OUTDATED: Final = Result(Status.FAILED, errors.OLD_AUTH_REVISION.number)
 # Plain ints, because a comparison with a member of an Enum takes as long as looking up a key in the store.
 _OPEN_SESSION: Final = int(Code.OPEN_SESSION)
 _CLOSE_SESSION: Final = int(Code.CLOSE_SESSION)
-
-Execute = Callable[[bytes, list[Fields]], list[Result]]
-"""Takes the codes of a batch's operations, and the operations. Applies them, or refuses all of them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -339,18 +343,22 @@ class StateMachine(Store):
                 return []
             if entry.kind in (EntryKind.NO_OP, EntryKind.CONFIGURATION, EntryKind.SETTINGS):
                 return []
-            auth_revision, session, lowest_pending, codes, operations = decode_writes(entry)
+            auth_revision, guards, session, lowest_pending, codes, operations = decode_writes(entry)
         except Malformed, UnicodeDecodeError:
             return [MALFORMED]
         if not self.etcd_api_enabled and has_any(codes, NEED_HISTORY):
             return [MALFORMED]
+        if guards is not None and self.cluster_version < GUARDS_VERSION:
+            return [MALFORMED]
         execute: Execute
-        if auth_revision == UNCHECKED:
-            execute = partial(self._refuse, _UNCHECKED) if self.auth.enabled else self._execute
+        if self.auth.enabled and auth_revision == UNCHECKED:
+            execute = partial(self._refuse, _UNCHECKED)
         elif self.auth.enabled and auth_revision < self.auth.restricted_at:
             execute = partial(self._refuse, _OUTDATED)
         else:
-            execute = partial(self._execute, is_checked=True)
+            execute = self._execute if auth_revision == UNCHECKED else partial(self._execute, is_checked=True)
+            if guards:
+                execute = GuardedBatch(self, guards, execute).execute
         if session:
             observer = self._session_observer()
             if observer is not None and observer.session != session:

@@ -15,6 +15,7 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
+from raftkv.common.protocol.guards import Guard
 from raftkv.common.protocol.operations import OPERATIONS, Code, Operation, arguments_of
 from raftkv.common.protocol.requests import describe_request, lease_of_put
 from raftkv.common.system.control_characters import escape_controls
@@ -137,10 +138,18 @@ def describe(entry: Entry, full: bool = False) -> list[str]:
             return [f"LEASE-RENEW {id:x}" for id in decode_renewals(entry.payload)] or ["TIME"]
         if entry.kind is EntryKind.CONFIGURATION:
             return [f"CONFIGURATION {printable(describe_configuration(decode_configuration(entry.payload)).encode())}"]
-        operations = [Operation(Code(fields[0]), *fields[1:]) for fields in decode_writes(entry)[-1]]
-        return [_line(operation, full) for operation in operations] or ["(a batch without operations)"]
+        _, guards, _, _, _, all_fields = decode_writes(entry)
+        operations = [Operation(Code(fields[0]), *fields[1:]) for fields in all_fields]
+        lines = [_line(each, full) + _condition(each, guards or []) for each in operations]
+        return lines or ["(a batch without operations)"]
     except ValueError as error:  # Malformed, or not UTF-8
         return [f"({len(entry.payload)} bytes that mean nothing: {printable(str(error).encode())})"]
+
+
+def _condition(operation: Operation, guards: list[Guard]) -> str:
+    """Name the tickets that a guarded operation needs."""
+    keys = [key for first, last, holds in guards if first <= operation.sequence <= last for key, _, _ in holds]
+    return f"  (if held: {' '.join(_quoted(printable(key), _is_odd_word) for key in keys)})" if keys else ""
 
 
 def _line(operation: Operation, full: bool) -> str:

@@ -243,7 +243,7 @@ class Replay:
 def _batch_of(entry: Entry) -> Batch:
     try:
         if entry.kind in (EntryKind.BATCH, EntryKind.CHECKED, EntryKind.TEXT):
-            _, session, lowest_pending, _, writes = decode_writes(entry)
+            _, _, session, lowest_pending, _, writes = decode_writes(entry)
             return Batch([operations.Operation(Code(code), *rest) for code, *rest in writes], session, lowest_pending)
     except Malformed:
         pass

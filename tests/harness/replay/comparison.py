@@ -100,7 +100,7 @@ def in_mixed_cluster(entry, version):
     if entry.kind in (EntryKind.CONFIGURATION, EntryKind.RENEWALS):
         return entry
     try:
-        codes = {Code(code) for part in parts_of(entry) for code in decode_writes(part)[3]}
+        codes = {Code(code) for part in parts_of(entry) for code in decode_writes(part)[-2]}
     except ValueError:  # both versions have to agree on a malformed entry too
         return entry
     if any(OPERATIONS[code].version > version for code in codes):

@@ -196,7 +196,8 @@ class StreamRequests:
             self._require_member()
         waits = self._client_waits() if has_any(codes_of(batch), LOCKS) else None
         respond = partial(self._respond_to_write, request.id, is_forwarded, waits)
-        self._service.write(self, request.id, batch, respond, request.auth_revision if is_forwarded else None)
+        forwarded_at = request.auth_revision if is_forwarded else None
+        self._service.write(self, request.id, batch, respond, forwarded_at, request.guards)
 
     def _respond_to_write(
         self,

@@ -6,6 +6,7 @@ from typing import Final
 
 from raftkv.common.protocol.checks import check_request
 from raftkv.common.protocol.field_count import MAX_FIELDS, SMALL_REQUEST_BYTES
+from raftkv.common.protocol.guards import Guard, decode_guards
 from raftkv.common.protocol.operations import (
     OPERATIONS,
     Code,
@@ -102,6 +103,18 @@ class ServiceLimits(SizeLimits):
         if _REQUEST in codes and not is_forwarded:
             refused = dict(sorted({**_find_invalid(data, self, refused), **refused}.items()))
         return refused
+
+    def check_guards(self, data: bytes, batch: bytes) -> list[Guard]:
+        """Decode the guards of a valid batch. Raises RpcError if the batch must not be proposed with them."""
+        if (size := len(batch) + len(data)) > self.max_batch_bytes:
+            raise invalid(f"with its guards, the batch has {size} bytes; at most {self.max_batch_bytes} are allowed")
+        try:
+            guards = decode_guards(data)
+        except Malformed as error:
+            raise invalid(str(error)) from None
+        if len(guards) > self.max_batch_operations:
+            raise invalid(f"the batch has {len(guards)} guards; at most {self.max_batch_operations} are allowed")
+        return guards
 
     def _why_too_large(self, data: bytes) -> str:
         """Explain why a batch is too large. For a single operation, name the limit of that operation: a client that

@@ -9,6 +9,7 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from raftkv.common.protocol.field_count import SMALL_REQUEST_BYTES
+from raftkv.common.protocol.guards import Guard
 from raftkv.common.protocol.operations import (
     DENIED,
     Code,
@@ -76,6 +77,23 @@ def _with_author(operation: Operation, caller: Caller) -> Operation:
         return Operation(*encode_arguments(arguments_of(operation)._replace(by_user=1)), operation.sequence)
     except Malformed:
         return operation  # the permission check denies a malformed operation
+
+
+def denied_by_guards(caller: Caller, batch: bytes, guards: list[Guard]) -> dict[int, str]:
+    """Position -> reason for the operations whose guard has a key that the caller may not read. The result of a guarded
+    write tells whether those keys exist."""
+    denied: dict[int, str] = {}
+    numbers: list[int] = []
+    for first, last, holds in guards:
+        for key, _, _ in holds:
+            if not caller.rights.may_read(key):
+                numbers = numbers or [fields[4] for fields in decode_fields(batch)[-1]]
+                reason = caller.denial([ReadKeys(key)])
+                for position, number in enumerate(numbers):
+                    if first <= number <= last:
+                        _deny(denied, position, reason)
+                break
+    return denied
 
 
 def denied_keys(caller: Caller, keys: Sequence[bytes]) -> dict[int, str]:

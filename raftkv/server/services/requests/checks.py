@@ -22,7 +22,7 @@ from raftkv.common.rpc.errors import RpcError
 from raftkv.server.services.admission.lease_limit import GRANT_NOTHING, LeaseLimit
 from raftkv.server.services.admission.limits import ServiceLimits
 from raftkv.server.services.admission.oversized import find_oversized
-from raftkv.server.services.auth.batches import authorize_batch, denied_keys
+from raftkv.server.services.auth.batches import authorize_batch, denied_by_guards, denied_keys
 from raftkv.server.services.auth.callers import Caller
 from raftkv.server.services.failures import PERMISSION_DENIED
 from raftkv.server.services.host import Host
@@ -41,15 +41,18 @@ class Checks:
         self._lease_limit = lease_limit
 
     def check_batch(
-        self, batch: bytes, caller: Caller, is_forwarded: bool, is_single: bool
+        self, batch: bytes, caller: Caller, is_forwarded: bool, is_single: bool, guards: bytes = b""
     ) -> tuple[bytes, bytes, Refusals]:
         """Return the batch without the refused operations, which may be empty, the codes of all operations, and the
         errors of the refused ones. `is_forwarded`: another member has authorized the batch."""
         # The limits come first: checking the rights to millions of keys would block all clients.
         invalid = self._limits.check_batch(batch, is_forwarded)
+        decoded = self._limits.check_guards(guards, batch) if guards else None
         denied: Reasons = {}
         if not (is_forwarded or caller.is_unchecked):
             batch, denied = authorize_batch(caller, batch, invalid)
+            if decoded:
+                denied = denied_by_guards(caller, batch, decoded) | denied
         codes = codes_of(batch)
         state = self._host.state
         may_be_new = state.cluster_version < STATE_VERSION and has_any(codes, _NEW_OPERATIONS)
@@ -63,6 +66,13 @@ class Checks:
         ):
             refused = _refuse_excess(grants, refused, is_single)
         return without_operations(batch, refused) if refused else batch, codes, refused
+
+    def require_current_version(self) -> None:
+        """Raise RpcError unless the state machine has the latest version that the log records. A new leader may not
+        have applied that entry yet, and would take the cluster for an older one."""
+        host = self._host
+        if not (host.is_leader and host.state.applied_term == host.term):
+            raise RpcError(StatusCode.FAILED_PRECONDITION, "this member is not the leader, or has only just become it")
 
     def _find_outdated(self, codes: bytes) -> Reasons:
         """Find the operations that not every member can apply."""

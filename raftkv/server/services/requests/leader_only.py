@@ -11,8 +11,10 @@ from functools import partial
 from typing import Final, Literal, Protocol
 
 from raftkv.common.protocol import errors
+from raftkv.common.protocol.guards import with_guards
 from raftkv.common.protocol.key_ranges import prefix_range
 from raftkv.common.protocol.operations import Code, Operation, Result, codes_where, encode_operations, has_any
+from raftkv.common.protocol.versions import GUARDS_VERSION
 from raftkv.common.rpc import StatusCode
 from raftkv.common.rpc.errors import RpcError
 from raftkv.common.rpc.sockets.accounts import Account
@@ -119,16 +121,20 @@ class LeaderOnly:
         batch: bytes,
         respond: Callable[[bytes, Refusals, Sequence[Result]], None],
         forwarded_at: int | None = None,
+        guards: bytes = b"",
     ) -> None:
         """Carry out a batch. `respond` gets the batch without its refused operations, the errors of those, and the
         results of the others. If another member has authorized and forwarded the batch, `forwarded_at` is the auth
-        revision of its check."""
+        revision of its check. `guards` are as in protocol/guards.py."""
         caller = requester.caller
         order = requester.order
         is_forwarded = forwarded_at is not None
         revision = caller.revision if forwarded_at is None else forwarded_at
         batch, opens_session = order.admit(batch, caller)
-        batch, codes, refused = self._checks.check_batch(batch, caller, is_forwarded, requester.is_single)
+        if guards and self._host.state.cluster_version < GUARDS_VERSION:
+            self._checks.require_current_version()
+            guards = b""  # not all members could apply them
+        batch, codes, refused = self._checks.check_batch(batch, caller, is_forwarded, requester.is_single, guards)
         if has_any(codes, _WITH_TTL):
             self._host.state.expects_deadline = True
         if _REQUEST in codes:
@@ -144,10 +150,11 @@ class LeaderOnly:
             finish([])
             return
         taken = bytes_to_take(self._host.state.jobs, batch)
-        waiter = _LeaderOnlyWaiter(self, requester, id, len(batch), finish, is_write=True, taken=taken)
+        logged = with_guards(batch, guards) if guards else batch
+        waiter = _LeaderOnlyWaiter(self, requester, id, len(logged), finish, is_write=True, taken=taken)
         if self.budget.used > UNCOUNTED_BYTES and codes.translate(None, GRANT_NOTHING):
             waiter.end_grants = self._leases.limit.count_pending(batch)
-        self._proposer.propose(proposal_of(batch, revision), waiter, taken > 0, order.stream)
+        self._proposer.propose(proposal_of(logged, revision), waiter, taken > 0, order.stream)
 
     def write_text(
         self, requester: Requester, operation: Operation, text: str, respond: Callable[[bytes, Sequence[Result]], None]

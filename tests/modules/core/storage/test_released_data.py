@@ -200,7 +200,7 @@ def test_sample_of_state_machine_8_has_its_operations_and_the_times_of_revisions
     with closing(Storage(tmp_path / "n1", member_id=1, members=read_identity(tmp_path / "n1").members)) as storage:
         entries = storage.entries(storage.first_index(), storage.last_index(), 1 << 30)
         machine = machine_of(storage, storage.last_index())
-    batches = [decode_writes(entry)[3] for entry in entries if entry.kind in (EntryKind.BATCH, EntryKind.CHECKED)]
+    batches = [decode_writes(entry)[-2] for entry in entries if entry.kind in (EntryKind.BATCH, EntryKind.CHECKED)]
     assert set(b"".join(batches)) >= set(range(Code.SET_WITH_TTL, Code.RETURN_JOB + 1))
     for queue in (b"before/queue", b"after/queue"):
         assert (machine.jobs.free(queue), machine.jobs.oldest(queue)[0]) == (1, b"returned")
@@ -234,7 +234,7 @@ def test_sample_of_state_machine_11_has_orders_and_pauses(tmp_path):
     with closing(Storage(tmp_path / "n1", member_id=1, members=read_identity(tmp_path / "n1").members)) as storage:
         entries = storage.entries(storage.first_index(), storage.last_index(), 1 << 30)
         replayed = machine_of(storage, storage.last_index())
-    batches = [decode_writes(entry)[3] for entry in entries if entry.kind in (EntryKind.BATCH, EntryKind.CHECKED)]
+    batches = [decode_writes(entry)[-2] for entry in entries if entry.kind in (EntryKind.BATCH, EntryKind.CHECKED)]
     assert set(b"".join(batches)) >= {Code.PUT_ORDERED_JOB, Code.PAUSE_QUEUE}
     for machine, name in (restored, b"before/ordered"), (replayed, b"after/ordered"):
         jobs = [(job.id, job.is_blocked) for job in first_jobs(machine, name, 10, 0)]
