@@ -40,6 +40,8 @@ _TLS_CONNECTION_BYTES: Final = 32 << 10
 _WATCH_BYTES: Final = 600
 _STREAM_BYTES: Final = 4 << 10
 """The memory of an idle stream of etcd's API."""
+_TICKS_FOR_REPORTS: Final = 5
+"""For at most this many ticks, a new cluster serves no request until all founders have reported their versions."""
 
 
 def full_settings(config: NodeConfig, cluster_id: bytes) -> TermSettings:
@@ -74,6 +76,7 @@ class SettingsProposer:
         self._host = host
         self._settings = full_settings(config, cluster_id or bytes(16))
         self._last_proposal: BlockingCaller | None = None
+        self._ticks_for_reports = _TICKS_FOR_REPORTS
 
     def propose(self, peer_versions: Callable[[], dict[int, int]], saw_founding: bool, limits: FittedLimits) -> None:
         """Propose the settings that the log lacks. Call this only on the leader.
@@ -93,6 +96,10 @@ class SettingsProposer:
             self._submit(encode_version(OLDEST_PEER_VERSION), lambda: machine.cluster_version < OLDEST_PEER_VERSION)
         if version > max(machine.cluster_version, OLDEST_PEER_VERSION):
             self._submit(encode_version(version), lambda: self._common_version(peer_versions(), is_new) >= version)
+        if saw_founding and not version and machine.history_limits == (0, 0) and self._ticks_for_reports:
+            # Requests wait for the history's limits, so the first clients will not take the cluster for an older one.
+            self._ticks_for_reports -= 1
+            return
         history_limits = self._settings.max_history_changes, limits.history
         if machine.history_limits != history_limits or machine.max_state_bytes != limits.state:
             settings = replace(self._settings, max_state_bytes=limits.state, max_history_bytes=limits.history)

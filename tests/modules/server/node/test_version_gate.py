@@ -75,3 +75,24 @@ def test_only_the_oldest_version_needs_no_reports(saw_founding, recorded, revisi
     host = SimpleNamespace(state=state, membership=membership, delegate=writes.append)
     SettingsProposer(host, NodeConfig(), b"").propose(lambda: reported, saw_founding, FittedLimits())
     assert [version for write in writes if (version := decode_version(write.proposal.payload))] == proposed
+
+
+@pytest.mark.parametrize("ever_reports", [True, False])
+def test_new_cluster_serves_after_it_has_recorded_its_version_but_does_not_wait_for_ever(ever_reports):
+    """Member 2 has voted, and has not responded to an entry yet. Requests need the settings with the history."""
+    versions, reported = [], {}
+    state = SimpleNamespace(cluster_version=FORMER_VERSION, revision=0, history_limits=(0, 0))
+    membership = SimpleNamespace(me=1, addresses=dict.fromkeys([1, 2]), incarnations={})
+    host = SimpleNamespace(
+        state=state,
+        membership=membership,
+        delegate=lambda write: versions.append(decode_version(write.proposal.payload)),
+    )
+    proposer = SettingsProposer(host, NodeConfig(), b"")
+    proposer.propose(lambda: reported, True, FittedLimits())
+    assert not versions
+    if ever_reports:
+        reported[2] = STATE_VERSION
+    for _ in range(20):
+        proposer.propose(lambda: reported, True, FittedLimits())
+    assert versions == ([STATE_VERSION, 0] if ever_reports else [0])
