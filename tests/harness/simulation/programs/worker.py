@@ -10,8 +10,10 @@ from raftkv.client.access.access import Access
 from raftkv.client.async_client import AsyncClient
 from raftkv.client.coordination.holds.elections import AsyncElection
 from raftkv.client.coordination.holds.holding import AsyncHolding
+from raftkv.client.coordination.holds.locks import AsyncLock
 from raftkv.client.discovery.cluster import Cluster
 from raftkv.client.errors import Error, NotHeld
+from raftkv.client.keys.transactions import Put
 from raftkv.core.state.auth.auth import Auth
 from tests.harness.simulation.programs.cache import use_cache
 from tests.harness.simulation.programs.everyday_rules import EverydayRules
@@ -72,6 +74,7 @@ class Worker:
     async def run(self, everyday_rules: EverydayRules, auth: Callable[[], Auth] | None, process: Process) -> None:
         """`auth` returns the committed users, in a run that has some."""
         self._process = process
+        self._blocks_rng = self._world.random(f"blocks/{process.name}/{self._life}")
         while auth and not auth().enabled:
             await self._pause()
         self._client = SimulatedClient(self._members, token_header(auth()) if auth else ())
@@ -106,6 +109,9 @@ class Worker:
             take = lock.acquire
         with self._rules.watching(self._process, name, holding):
             try:
+                if self._blocks_rng.random() < 1 / 3:
+                    await self._use_in_block(name, holding)
+                    return True
                 if not await self._attempt(take):
                     return False
                 self._note(f"holds {name.decode()} by token {holding.token}")
@@ -120,6 +126,24 @@ class Worker:
                         await holding.release()
                 return False
         return True
+
+    async def _use_in_block(self, name: bytes, holding: AsyncHolding) -> None:
+        """Write with the client's plain calls, which only the `with` block makes conditional."""
+        assert isinstance(holding, AsyncLock | AsyncElection)
+        async with holding:
+            if isinstance(holding, AsyncElection):
+                await holding.campaign(self._value())
+            token = holding.token
+            self._note(f"holds {name.decode()} by token {token}, in a block")
+            self._rules.acquired(name, token)
+            for _ in range(3):
+                await self._pause()
+                value = b"%d by %s" % (token, self._value())
+                if self._blocks_rng.random() < 0.5:
+                    await self._client.set(FENCED + name, value)
+                else:
+                    await self._client.transaction(then=Put(FENCED + name, value))
+                self._count("plain writes in a block")
 
     async def _attempt(self, take: Take) -> bool:
         """Wait as long as it takes, or for some time, or until the task is cancelled."""
