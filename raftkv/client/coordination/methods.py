@@ -74,11 +74,21 @@ class CoordinationMethods(BaseClient):
         return Lease(self._portal, AsyncLease(self._renewer, checked_ttl(ttl), on_lost))
 
     def lock(
-        self, name: str | bytes, ttl: Seconds = TTL_S, on_lost: OnLost | None = None, reentrant: bool = False
+        self,
+        name: str | bytes,
+        ttl: Seconds = TTL_S,
+        on_lost: OnLost | None = None,
+        reentrant: bool = False,
+        *,
+        guard: bool = True,
     ) -> Lock:
         """Return the lock with this name. If its holder dies, the lock becomes free after `ttl` seconds. `on_lost` is
         called if the lock's lease ends while it is held. With `reentrant`, the thread or task that holds the lock may
         acquire it again.
+
+        Inside the lock's `with` block, this client's writes apply only while the lock is held, and otherwise raise
+        NotHeld. That covers the thread or task of the block, and the tasks that begin inside it. With `guard=False`,
+        the writes are unconditional.
 
         Do not use a reentrant lock if a `with` block may be entered on one thread and exited on another, as in a
         FastAPI dependency with `yield`: it would admit every request that runs on the holder's thread. A block that
@@ -90,15 +100,18 @@ class CoordinationMethods(BaseClient):
         name. Avoid names that end in `/queue` or `/holders`, since a read-write lock uses these for its own keys. `ttl`
         is rounded as for a `lease`.
         """
-        return Lock(self._portal, plain_lock(self._renewer, name, ttl, on_lost, reentrant))
+        return Lock(self._portal, plain_lock(self._renewer, name, ttl, on_lost, reentrant, guard))
 
     def read_lock(self, name: str | bytes, ttl: Seconds = TTL_S, on_lost: OnLost | None = None) -> Lock:
         """A lock that any number of readers may hold at once, while no client holds the `write_lock` of this name."""
         return Lock(self._portal, shared_lock(self._renewer, name, ttl, on_lost, READER))
 
-    def write_lock(self, name: str | bytes, ttl: Seconds = TTL_S, on_lost: OnLost | None = None) -> Lock:
-        """A lock that one client may hold at a time, and only while no client holds the `read_lock` of this name."""
-        return Lock(self._portal, shared_lock(self._renewer, name, ttl, on_lost, WRITER))
+    def write_lock(
+        self, name: str | bytes, ttl: Seconds = TTL_S, on_lost: OnLost | None = None, *, guard: bool = True
+    ) -> Lock:
+        """A lock that one client may hold at a time, and only while no client holds the `read_lock` of this name.
+        `guard` is as for `lock`."""
+        return Lock(self._portal, shared_lock(self._renewer, name, ttl, on_lost, WRITER, guard=guard))
 
     def semaphore(
         self, name: str | bytes, count: int, ttl: Seconds = TTL_S, on_lost: OnLost | None = None
@@ -106,11 +119,16 @@ class CoordinationMethods(BaseClient):
         """Return the semaphore with this name, which has `count` permits. `ttl` and `on_lost` are as for a lock."""
         return Semaphore(self._portal, AsyncSemaphore(self._renewer, name, count, ttl, on_lost))
 
-    def election(self, name: str | bytes, ttl: Seconds = TTL_S, on_lost: OnLost | None = None) -> Election:
+    def election(
+        self, name: str | bytes, ttl: Seconds = TTL_S, on_lost: OnLost | None = None, *, guard: bool = True
+    ) -> Election:
         """Return the election with this name, in which one of several programs becomes the leader. If the leader dies,
         the next candidate leads after `ttl` seconds. `on_lost` is called if this program's lease ends while it
-        leads."""
-        return Election(self._portal, AsyncElection(self._renewer, checked_name(name), checked_ttl(ttl), on_lost))
+        leads. While it leads, its `with` block guards the writes inside as that of a `lock` does, unless `guard` is
+        false."""
+        return Election(
+            self._portal, AsyncElection(self._renewer, checked_name(name), checked_ttl(ttl), on_lost, guard)
+        )
 
     @overload
     def queue(
@@ -329,11 +347,21 @@ class AsyncCoordinationMethods(BaseClient):
         return AsyncLease(self._renewer, checked_ttl(ttl), on_lost)
 
     def lock(
-        self, name: str | bytes, ttl: Seconds = TTL_S, on_lost: OnLost | None = None, reentrant: bool = False
+        self,
+        name: str | bytes,
+        ttl: Seconds = TTL_S,
+        on_lost: OnLost | None = None,
+        reentrant: bool = False,
+        *,
+        guard: bool = True,
     ) -> AsyncLock:
         """Return the lock with this name. If its holder dies, the lock becomes free after `ttl` seconds. `on_lost` is
         called if the lock's lease ends while it is held. With `reentrant`, the thread or task that holds the lock may
         acquire it again.
+
+        Inside the lock's `with` block, this client's writes apply only while the lock is held, and otherwise raise
+        NotHeld. That covers the thread or task of the block, and the tasks that begin inside it. With `guard=False`,
+        the writes are unconditional.
 
         Do not use a reentrant lock if a `with` block may be entered on one thread and exited on another, as in a
         FastAPI dependency with `yield`: it would admit every request that runs on the holder's thread. A block that
@@ -345,15 +373,18 @@ class AsyncCoordinationMethods(BaseClient):
         name. Avoid names that end in `/queue` or `/holders`, since a read-write lock uses these for its own keys. `ttl`
         is rounded as for a `lease`.
         """
-        return plain_lock(self._renewer, name, ttl, on_lost, reentrant)
+        return plain_lock(self._renewer, name, ttl, on_lost, reentrant, guard)
 
     def read_lock(self, name: str | bytes, ttl: Seconds = TTL_S, on_lost: OnLost | None = None) -> AsyncLock:
         """A lock that any number of readers may hold at once, while no client holds the `write_lock` of this name."""
         return shared_lock(self._renewer, name, ttl, on_lost, READER)
 
-    def write_lock(self, name: str | bytes, ttl: Seconds = TTL_S, on_lost: OnLost | None = None) -> AsyncLock:
-        """A lock that one client may hold at a time, and only while no client holds the `read_lock` of this name."""
-        return shared_lock(self._renewer, name, ttl, on_lost, WRITER)
+    def write_lock(
+        self, name: str | bytes, ttl: Seconds = TTL_S, on_lost: OnLost | None = None, *, guard: bool = True
+    ) -> AsyncLock:
+        """A lock that one client may hold at a time, and only while no client holds the `read_lock` of this name.
+        `guard` is as for `lock`."""
+        return shared_lock(self._renewer, name, ttl, on_lost, WRITER, guard=guard)
 
     def semaphore(
         self, name: str | bytes, count: int, ttl: Seconds = TTL_S, on_lost: OnLost | None = None
@@ -361,11 +392,14 @@ class AsyncCoordinationMethods(BaseClient):
         """Return the semaphore with this name, which has `count` permits. `ttl` and `on_lost` are as for a lock."""
         return AsyncSemaphore(self._renewer, name, count, ttl, on_lost)
 
-    def election(self, name: str | bytes, ttl: Seconds = TTL_S, on_lost: OnLost | None = None) -> AsyncElection:
+    def election(
+        self, name: str | bytes, ttl: Seconds = TTL_S, on_lost: OnLost | None = None, *, guard: bool = True
+    ) -> AsyncElection:
         """Return the election with this name, in which one of several programs becomes the leader. If the leader dies,
         the next candidate leads after `ttl` seconds. `on_lost` is called if this program's lease ends while it
-        leads."""
-        return AsyncElection(self._renewer, checked_name(name), checked_ttl(ttl), on_lost)
+        leads. While it leads, its `with` block guards the writes inside as that of a `lock` does, unless `guard` is
+        false."""
+        return AsyncElection(self._renewer, checked_name(name), checked_ttl(ttl), on_lost, guard)
 
     @overload
     def queue(

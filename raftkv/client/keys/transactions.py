@@ -256,6 +256,18 @@ def puts_in(operations: Iterable[RequestOp]) -> Iterator[PutRequest]:
         yield from [op.request_put] if op.HasField("request_put") else puts_in(op.request_txn.success)
 
 
+def has_writes(encoded: bytes) -> bool:
+    """Whether a branch of an encoded transaction puts or deletes keys."""
+    pending = [TxnRequest.FromString(encoded)]
+    for request in pending:
+        for op in (*request.success, *request.failure):
+            if op.HasField("request_txn"):
+                pending.append(op.request_txn)
+            elif not op.HasField("request_range"):
+                return True
+    return False
+
+
 _ADVICE: Final = {
     "compare": "use Equals, Exists, Absent or Unchanged, and pass operations as `then`",
     "operation": "use Put, Delete, Get, `queue.putting(...)` or `job.acking()`",

@@ -122,7 +122,8 @@ class Background:
             return
         self._current = task
         try:
-            coroutine.throw(CancelledError()) if cancels else coroutine.send(None)
+            resume = partial(coroutine.throw, CancelledError()) if cancels else partial(coroutine.send, None)
+            resume() if task.context is None else task.context.run(resume)
             return
         except StopIteration as end:
             task.end(end.value, None)

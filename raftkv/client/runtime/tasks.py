@@ -11,7 +11,7 @@ __lazy_modules__ = ["asyncio"]
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine
-from contextvars import ContextVar, copy_context
+from contextvars import Context, ContextVar, copy_context
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, Protocol, cast
@@ -90,7 +90,9 @@ async def sleep(seconds: float) -> None:
 class Task:
     """A coroutine that runs in the background."""
 
-    def __init__(self, is_awaited: bool = False) -> None:
+    def __init__(self, is_awaited: bool = False, context: Context | None = None) -> None:
+        self.context = None if context is None else context.copy()
+        """The context in which the background thread runs the coroutine; None: that thread's own."""
         self.ended = Signal()
         self.error: BaseException | None = None
         self.cancel: Callable[[], object] = lambda: None

@@ -186,6 +186,7 @@ def _number(data: bytes, position: int) -> tuple[int, int]:
 
 BATCH_TAG: Final = b"\x12"
 GET_TAG: Final = b"\x1a"
+_GUARDS_TAG: Final = b"\x7a"
 ONE_DONE: Final = b"\x22\x01\x00"
 """What follows the id in the reply to one write that is done, and has no other result."""
 _ONE_FOUND: Final = b"\x3a\x01\x01\x42"
@@ -197,6 +198,12 @@ def client_request(id: int, tag: bytes, data: bytes) -> tuple[bytes, bytes]:
     head = b"\x08" + (_SHORT[id] if id < 0x4000 else _varint(id))
     size = len(data)
     return b"".join((head, tag, _SHORT[size] if size < 0x4000 else _varint(size), data)), head
+
+
+def with_guards_field(request: bytes, guards: bytes) -> bytes:
+    """Add the field `guards` to an encoded request."""
+    size = len(guards)
+    return b"".join((request, _GUARDS_TAG, _SHORT[size] if size < 0x4000 else _varint(size), guards))
 
 
 def only_value(reply: bytes, head: bytes) -> bytes | None:

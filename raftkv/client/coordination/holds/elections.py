@@ -4,10 +4,10 @@ They are compatible with the elections of etcd's Go package `concurrency` and of
 a queue, as for a lock: each creates a key that holds its value, and the candidate with the oldest key leads.
 """
 
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Coroutine, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import Self
+from typing import Any, Self
 
 from raftkv.client.arguments import Seconds, as_bytes, checked_wait
 from raftkv.client.coordination.holds.holding import AsyncHolding, Holding
@@ -15,6 +15,7 @@ from raftkv.client.coordination.holds.leases import LeaseRenewer, OnLost
 from raftkv.client.coordination.holds.locks import LockTicket
 from raftkv.client.coordination.holds.tickets import Ticket
 from raftkv.client.errors import NotApplied, NotHeld
+from raftkv.client.guards import Blocks, unguarded
 from raftkv.client.store import RemoteStore
 from raftkv.client.watches.change import next_change
 from raftkv.common.protocol.lock_keys import bounds, key_of
@@ -47,13 +48,19 @@ class AsyncElection(AsyncHolding):
             await election.campaign("host-7")
             ...  # this program leads
 
-    At the end of the block, the program resigns.
+    From a successful `campaign` until `resign`, the client's writes inside the block apply only while the program
+    leads, and otherwise raise NotHeld. At the end of the block, the program resigns. If it has lost its latest
+    leadership, the end of the block raises NotHeld, unless another exception ends the block.
     """
 
-    _ignored = (NotApplied,)  # raised if the program does not lead, or the client is closed
+    _latest: Ticket | None = None
+    """The ticket of the latest successful campaign, until the end of a block."""
 
-    def __init__(self, renewer: LeaseRenewer, name: bytes, ttl: int, on_lost: OnLost | None) -> None:
+    def __init__(
+        self, renewer: LeaseRenewer, name: bytes, ttl: int, on_lost: OnLost | None, guard: bool = True
+    ) -> None:
         super().__init__(renewer, name, on_lost)
+        self._blocks = Blocks(renewer.store) if guard else None
         self._store = renewer.store
         self._ttl = ttl
 
@@ -61,7 +68,29 @@ class AsyncElection(AsyncHolding):
         return _Candidacy(self._renewer, self._wait_queue, self._name, self._ttl, value)
 
     async def __aenter__(self) -> Self:
+        self._begin_block()
         return self
+
+    def _begin_block(self) -> None:
+        if self._wait_queue.held() is None:  # a leadership that has ended before the block does not concern it
+            self._latest = None
+            self._stop_guarding()
+        if self._blocks is not None:
+            self._blocks.begin()
+
+    def _end_block(self, has_failed: bool) -> Coroutine[Any, Any, None]:
+        if self._blocks is not None:
+            self._blocks.end()
+        return self._resign_if_leading()
+
+    async def _resign_if_leading(self) -> None:
+        """Raises NotHeld if the latest leadership was lost."""
+        latest = self._latest
+        self._latest = None
+        with suppress(NotApplied):  # the program does not lead, or the client is closed
+            await self.release()
+        if latest is not None and not self._renewer.is_inherited(self._epoch) and latest.lease.has_run_out():
+            raise NotHeld("lost: the lease had ended before the resignation, or the key was deleted")
 
     async def campaign(self, value: str | bytes = b"", timeout: Seconds | None = -1) -> bool:
         """Stand for election with this value, and wait until this program leads: at most `timeout` seconds, or for ever
@@ -84,15 +113,18 @@ class AsyncElection(AsyncHolding):
             if self.is_leader:
                 return True
         self.check_resigned(self._caller())
-        return await self.take(self._caller(), True, timeout, as_bytes("value", value))
+        if not await self.take(self._caller(), True, timeout, as_bytes("value", value)):
+            return False
+        self._latest = self._wait_queue.held()
+        return True
 
     async def proclaim(self, value: str | bytes) -> None:
         """Change the leader's value. Raises NotHeld if this program does not lead."""
         data = as_bytes("value", value)
         ticket = self.holder()
-        await ticket.transact(
-            rpc.RequestOp(request_put=rpc.PutRequest(key=ticket.key, value=data, lease=ticket.lease.id))
-        )
+        put = rpc.PutRequest(key=ticket.key, value=data, lease=ticket.lease.id)
+        with unguarded():  # the value belongs to this hold, whatever other locks the caller has
+            await ticket.transact(rpc.RequestOp(request_put=put))
 
     async def resign(self) -> None:
         """Let the next candidate lead. Raises NotHeld if this program no longer leads."""
@@ -130,10 +162,13 @@ class Election(Holding[AsyncElection]):
             election.campaign("host-7")
             ...  # this program leads
 
-    At the end of the block, the program resigns.
+    From a successful `campaign` until `resign`, the client's writes inside the block apply only while the program
+    leads, and otherwise raise NotHeld. At the end of the block, the program resigns. If it has lost its latest
+    leadership, the end of the block raises NotHeld, unless another exception ends the block.
     """
 
     def __enter__(self) -> Self:
+        self._twin._begin_block()
         return self
 
     # Generated from AsyncElection by scripts/generate_blocking.py, up to the end of the class:

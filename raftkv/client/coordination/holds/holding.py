@@ -16,6 +16,7 @@ from raftkv.client.arguments import Seconds, as_bytes, checked_wait
 from raftkv.client.coordination.holds.leases import INHERITED, LeaseRenewer, OnLost
 from raftkv.client.coordination.holds.tickets import Stop, Ticket, WaitQueue
 from raftkv.client.errors import Error, NotHeld
+from raftkv.client.guards import Blocks, unguarded
 from raftkv.client.inheritance import keep, renewal_lock
 from raftkv.client.portal import Blocking
 from raftkv.client.runtime.atomics import LazyAttribute
@@ -65,6 +66,8 @@ class AsyncHolding(AsyncReleasing):
     """The base of locks, elections and jobs for the tasks of an event loop."""
 
     _is_reentrant = False
+    _blocks: Blocks | None = None
+    """The `with` blocks whose writes this object guards; None if it guards none."""
     _not_held = "not held: it was never acquired, or has been released"
     lost = LazyAttribute[asyncio.Event](lambda self: self._renewer.new_loss(self._wait_queue.has_run_out))
     """An event that is set when this holder loses its lock, leadership or job, because the lease has ended or the
@@ -146,7 +149,8 @@ class AsyncHolding(AsyncReleasing):
 
     def _report_loss(self, loop: asyncio.AbstractEventLoop | None) -> None:
         self.lost.set()
-        self._renewer.call_back(self._on_lost, loop)
+        with unguarded():  # the holder's own task may have noticed the loss
+            self._renewer.call_back(self._on_lost, loop)
 
     async def take(
         self, owner: object, blocking: bool, timeout: Seconds | None, value: bytes = b"", stop: Stop | None = None
@@ -170,6 +174,8 @@ class AsyncHolding(AsyncReleasing):
             if "lost" in self.__dict__:
                 self.lost.clear()
             ticket.hold(owner, self._report_loss)
+            if self._blocks is not None:
+                self._blocks.ticket = ticket
             return True
         except BaseException:
             ticket.close()
@@ -189,10 +195,17 @@ class AsyncHolding(AsyncReleasing):
         await self._release_level()
 
     async def _release_level(self) -> None:
+        if (held := self._wait_queue.held()) is None or held.depth == 1:
+            self._stop_guarding()
         if (ticket := self.holder()).depth > 1:
             ticket.depth -= 1
         else:
             await closing(ticket, ticket.release())
+
+    def _stop_guarding(self) -> None:
+        """Call this before the ticket is closed, since the next thread or task may then acquire the lock."""
+        if self._blocks is not None:
+            self._blocks.ticket = None
 
     def check_owner(self, owner: object) -> None:
         """Raise NotHeld if the lock is reentrant and another thread holds it, as `threading.RLock` does."""
@@ -209,6 +222,7 @@ class AsyncHolding(AsyncReleasing):
     def give_back(self) -> None:
         """Release the lock without waiting for the cluster."""
         if ticket := self._wait_queue.held():
+            self._stop_guarding()
             ticket.close()
 
     async def undo(self, is_held: bool) -> None:
@@ -231,6 +245,7 @@ class AsyncHolding(AsyncReleasing):
             if holds > 0:
                 ticket.depth = min(ticket.depth, holds)
             else:
+                self._stop_guarding()
                 ticket.close()
 
 

@@ -16,6 +16,7 @@ from raftkv.client.coordination.holds.holding import AsyncHolding, Holding
 from raftkv.client.coordination.holds.leases import LeaseRenewer, OnLost
 from raftkv.client.coordination.holds.tickets import Ticket, WaitQueue
 from raftkv.client.errors import NotHeld
+from raftkv.client.guards import Blocks
 from raftkv.common.protocol import signatures as ops
 from raftkv.common.protocol.lock_keys import HOLDERS, key_of
 from raftkv.common.protocol.operations import TRY_NOW
@@ -74,14 +75,24 @@ class AsyncLock(AsyncHolding):
         async with client.lock("nightly"):
             ...
 
-    If the lock was lost meanwhile, the end of the block raises NotHeld, unless another exception ends the block. `Lock`
-    describes cancellations, and what happens if the event loop is blocked.
+    Inside the block, the client's writes apply only while the lock is held, and otherwise raise NotHeld. This includes
+    the writes of the tasks that begin inside it. If the lock was lost meanwhile, the end of the block raises NotHeld,
+    unless another exception ends the block. `Lock` describes cancellations, and what happens if the event loop is
+    blocked.
     """
 
     def __init__(
-        self, renewer: LeaseRenewer, name: bytes, ttl: int, on_lost: OnLost | None, reentrant: bool, claim: bytes = b""
+        self,
+        renewer: LeaseRenewer,
+        name: bytes,
+        ttl: int,
+        on_lost: OnLost | None,
+        reentrant: bool,
+        claim: bytes = b"",
+        guard: bool = False,
     ) -> None:
         super().__init__(renewer, name, on_lost)
+        self._blocks = Blocks(renewer.store) if guard else None
         self._ttl = ttl
         self._is_reentrant = reentrant
         self._claim = claim
@@ -90,6 +101,7 @@ class AsyncLock(AsyncHolding):
 
     async def __aenter__(self) -> Self:
         await self.acquire()
+        self._begin_guarding()
         return self
 
     async def acquire(self, blocking: bool = True, timeout: Seconds | None = -1) -> bool:
@@ -121,7 +133,14 @@ class AsyncLock(AsyncHolding):
         await self.acquire()
         self._open_blocks.append(self._caller())
 
+    def _begin_guarding(self) -> None:
+        """Make the caller's writes conditional on the lock that it has just acquired, until its block ends."""
+        if self._blocks is not None:
+            self._blocks.begin(self._caller())
+
     def _end_block(self, has_failed: bool) -> Coroutine[Any, Any, None]:
+        if self._blocks is not None:
+            self._blocks.end()
         if blocks := self._open_blocks:
             if (caller := self._caller()) in blocks:
                 blocks.remove(caller)
@@ -154,9 +173,14 @@ class AsyncLock(AsyncHolding):
 
 
 def plain_lock(
-    renewer: LeaseRenewer, name: str | bytes, ttl: Seconds, on_lost: OnLost | None, reentrant: bool = False
+    renewer: LeaseRenewer,
+    name: str | bytes,
+    ttl: Seconds,
+    on_lost: OnLost | None,
+    reentrant: bool = False,
+    guard: bool = False,
 ) -> AsyncLock:
-    return AsyncLock(renewer, checked_name(name), checked_ttl(ttl), on_lost, reentrant)
+    return AsyncLock(renewer, checked_name(name), checked_ttl(ttl), on_lost, reentrant, guard=guard)
 
 
 class Lock(Holding[AsyncLock]):
@@ -165,7 +189,9 @@ class Lock(Holding[AsyncLock]):
         with client.lock("nightly"):
             ...
 
-    If the lock was lost meanwhile, the end of the block raises NotHeld, unless another exception ends the block.
+    Inside the block, the writes that this thread makes with the client apply only while the lock is held, and otherwise
+    raise NotHeld. If the lock was lost meanwhile, the end of the block raises NotHeld, unless another exception ends
+    the block.
 
     An exception, Ctrl-C or the cancellation of a task releases the lock, even if it interrupts the release itself. A
     lock that you never release stays held until the client is closed, even if you drop the object. The same happens if
@@ -177,11 +203,15 @@ class Lock(Holding[AsyncLock]):
     """
 
     def __enter__(self) -> Self:
-        if self._twin._is_reentrant:
-            self._acquiring(self._twin._enter_block())
-        else:
-            self.acquire()
-        return self
+        twin = self._twin
+        holds = twin._holds()
+        try:  # as in `_acquiring`, but the block has to begin in the caller's own context
+            self._portal.call(twin._enter_block() if twin._is_reentrant else twin.acquire())
+            twin._begin_guarding()
+            return self
+        except BaseException:
+            twin._unwind(holds)
+            raise
 
     # Generated from AsyncLock by scripts/generate_blocking.py, up to the end of the class:
     # acquire(_acquiring), release, locked

@@ -26,9 +26,15 @@ from raftkv.common.protocol.lock_keys import PERMIT, Claim
 
 
 def shared_lock(
-    renewer: LeaseRenewer, name: str | bytes, ttl: Seconds, on_lost: OnLost | None, kind: bytes, count: int = 1
+    renewer: LeaseRenewer,
+    name: str | bytes,
+    ttl: Seconds,
+    on_lost: OnLost | None,
+    kind: bytes,
+    count: int = 1,
+    guard: bool = False,
 ) -> AsyncLock:
-    return AsyncLock(renewer, checked_name(name), checked_ttl(ttl), on_lost, False, Claim(kind, count).encode())
+    return AsyncLock(renewer, checked_name(name), checked_ttl(ttl), on_lost, False, Claim(kind, count).encode(), guard)
 
 
 class _Owner(NamedTuple):

@@ -15,6 +15,7 @@ from datetime import UTC, datetime
 from typing import Final
 
 from raftkv.client.errors import Error
+from raftkv.client.guards import unguarded
 from raftkv.client.keys.transactions import Absent, Delete
 from raftkv.client.store import RemoteStore, this_process
 from raftkv.common.protocol import signatures as ops
@@ -64,7 +65,7 @@ async def write_record(
         "message": message,
     }
     deadline = monotonic() + store.timeout
-    with suppress(Error):
+    with suppress(Error), unguarded():
         if failed := await _find_failed(store, name + FAILED + job.id, taken_at, deadline):
             key = name + FAILURE_RECORDS + failed.key.removeprefix(name + FAILED)
             value = json.dumps({"revision": failed.create_revision, **fields}, ensure_ascii=False).encode()

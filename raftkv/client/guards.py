@@ -1,0 +1,211 @@
+"""Makes the writes inside the `with` block of a lock or an election conditional on it.
+
+The context variable `SCOPE` has the blocks that the current thread or task is in. A task inherits it, and so may
+another thread, which is why a scope names its thread. A write gets its `Guard` when the call begins. The session sends
+the guard with each attempt (protocol/guards.py), and the state machine checks it.
+
+A block may end in another context than the one that has begun it, and tasks keep their copies of a scope. So ending a
+block changes the `Block` itself, which then counts in no context.
+"""
+
+__lazy_modules__ = ["raftkv.client.keys.transactions", "raftkv.common.protocol.requests"]
+
+import os
+import threading
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from itertools import groupby
+from operator import attrgetter
+from typing import Final, Protocol
+
+from raftkv.client.keys.transactions import has_writes
+from raftkv.common.protocol.guards import encode_guard, encode_hold
+from raftkv.common.protocol.operations import OPERATIONS, Code, Needs
+from raftkv.common.protocol.requests import RequestKind
+
+_WRITES: Final = frozenset(
+    code for code, row in OPERATIONS.items() if row.needs is not Needs.NOTHING and not row.layout.leases
+)
+"""The codes of the program's writes. An operation that names a lease begins or ends a hold, or is guarded by its
+own."""
+_REQUEST: Final = int(Code.REQUEST)
+
+
+class HeldLease(Protocol):
+    @property
+    def id(self) -> int: ...
+
+    def lose(self) -> None: ...
+
+
+class HeldTicket(Protocol):
+    """A `Ticket` (coordination/holds/tickets.py) that has been acquired."""
+
+    @property
+    def key(self) -> bytes: ...
+
+    @property
+    def lease(self) -> HeldLease: ...
+
+    @property
+    def revision(self) -> int: ...
+
+    @property
+    def owner(self) -> object: ...
+
+    @property
+    def is_acquired(self) -> bool: ...
+
+    def is_void(self) -> bool: ...
+
+
+class Guard:
+    """The tickets that a write needs."""
+
+    __slots__ = ("holds", "tickets")
+
+    def __init__(self, tickets: list[HeldTicket]) -> None:
+        self.tickets = tickets
+        holds = [encode_hold(ticket.key, ticket.lease.id, ticket.revision) for ticket in tickets]
+        self.holds = b"".join(dict.fromkeys(holds))  # the blocks of a reentrant lock share a ticket
+
+    def is_void(self) -> bool:
+        """Whether the client knows that a ticket is lost. The write must then not be sent: a cluster before version 12
+        would apply it, and a restored one may have the ticket again."""
+        for ticket in self.tickets:  # noqa: SIM110, since a generator would add two calls to each guarded write
+            if ticket.is_void():
+                return True
+        return False
+
+    def note_refusal(self) -> None:
+        """Report the loss after the cluster has refused a write. If there are several tickets, the refusal does not say
+        which is lost, and the watch of its key reports that."""
+        ticket = self.tickets[0]
+        if ticket.is_acquired and all(each is ticket for each in self.tickets):
+            ticket.lease.lose()
+
+
+class NumberedWrite(Protocol):
+    @property
+    def sequence(self) -> int: ...
+
+    @property
+    def guard(self) -> Guard | None: ...
+
+
+def encode_guards(writes: Iterable[NumberedWrite]) -> bytes:
+    """Return `ClientRequest.guards` for a request with these writes."""
+    guards = []
+    for guard, same in groupby(writes, attrgetter("guard")):
+        if guard is not None:
+            run = [*same]
+            guards.append(encode_guard(run[0].sequence, run[-1].sequence, guard.holds))
+    return b"".join(guards)
+
+
+class Blocks:
+    """The open `with` blocks of one lock or election, and the ticket that guards their writes."""
+
+    def __init__(self, store: object) -> None:
+        """`store` identifies the client."""
+        self.store = store
+        self.ticket: HeldTicket | None = None
+        """The latest ticket, from its acquisition until the program releases it, even if it is lost."""
+        self._open: list[Block] = []
+
+    def begin(self, owner: object = None) -> None:
+        """Begin a block in the current thread or task. With an `owner`, only the tickets of that thread or task guard
+        the block's writes."""
+        block = Block(self, owner)
+        self._open.append(block)
+        SCOPE.set(Scope([*_open_blocks(), block], threading.get_ident()))
+
+    def end(self) -> None:
+        """End the caller's innermost block. If the caller has none, end the latest one that another has begun."""
+        blocks = _open_blocks()
+        for block in ([each for each in blocks if each.of is self] or self._open)[-1:]:
+            block.of = None
+            self._open.remove(block)
+        blocks = [block for block in blocks if block.of is not None]
+        SCOPE.set(Scope(blocks, threading.get_ident()) if blocks else None)
+
+
+class Block:
+    __slots__ = ("of", "owner")
+
+    def __init__(self, of: Blocks, owner: object) -> None:
+        self.of: Blocks | None = of
+        """None once the block has ended."""
+        self.owner = owner
+
+
+class Scope:
+    """The blocks that a thread or task is in, outermost first."""
+
+    __slots__ = ("_guard", "blocks", "thread")
+
+    def __init__(self, blocks: Sequence[Block], thread: int | None) -> None:
+        self.blocks = blocks
+        self.thread = thread
+        """None if the scope applies in any thread."""
+        self._guard: Guard | None = None
+        """The latest result of `guard_of`. Consecutive writes share it, and so one guard in their request."""
+
+    def guard_of(self, store: object, code: int, key: bytes, value: bytes) -> Guard | None:
+        """Return the guard for a call of the client with this store, or None if the call needs none."""
+        if code not in _WRITES and not (code == _REQUEST and _changes_keys(key, value)):
+            return None
+        if self.thread != threading.get_ident() and self.thread is not None:
+            return None
+        tickets = [
+            ticket
+            for block in self.blocks
+            if (of := block.of) is not None
+            and of.store is store
+            and (ticket := of.ticket) is not None
+            and block.owner in (None, ticket.owner)
+        ]
+        if not tickets:
+            return None
+        guard = self._guard
+        if guard is None or guard.tickets != tickets:
+            guard = self._guard = Guard(tickets)
+        return guard
+
+
+SCOPE: Final[ContextVar[Scope | None]] = ContextVar("raftkv_scope", default=None)
+
+
+def _open_blocks() -> list[Block]:
+    scope = SCOPE.get()
+    if scope is None or scope.thread not in (threading.get_ident(), None):
+        return []
+    return [block for block in scope.blocks if block.of is not None]
+
+
+def _changes_keys(kind: bytes, message: bytes) -> bool:
+    """Whether a request of etcd's API puts or deletes keys. Leases, users, and transactions that only read, do not."""
+    if kind[0] == RequestKind.TXN:
+        return has_writes(message)
+    return kind[0] in (RequestKind.PUT, RequestKind.DELETE_RANGE)
+
+
+def scope_for_helpers() -> Scope | None:
+    """Return the caller's scope for the coroutines that work for it on the background thread."""
+    return Scope(blocks, None) if (blocks := _open_blocks()) else None
+
+
+@contextmanager
+def unguarded() -> Iterator[None]:
+    """Exempt the library's own records from the blocks that the caller is in."""
+    token = SCOPE.set(None)
+    try:
+        yield
+    finally:
+        with suppress(ValueError):  # a coroutine that is discarded ends in another context
+            SCOPE.reset(token)
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=lambda: SCOPE.set(None))  # the locks stay with the parent
