@@ -26,6 +26,8 @@ HARMLESS = {
     "core/state/coordination/job_index.py: JobIndex.__init__ 16fed330": (
         "`abandoned` has an effect only from STARTED_VERSION on"
     ),
+    "core/state/entries.py: decode_writes 5022d4c5": "guards are malformed before GUARDS_VERSION, as in the release",
+    "core/state/machine.py: StateMachine._apply_operations b05c05db": "guards count only from GUARDS_VERSION on",
     "common/protocol/key_ranges.py: quoted ee87499c": "the quotas use the released code, in quoting.py",
     "common/protocol/versions.py: STATE_VERSION 51169b4c": "a leader records a version only once all members have it",
 }
