@@ -3,12 +3,15 @@
 import os
 import shutil
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 import grpc
 import pytest
 
-from raftkv import Client, Error
+from raftkv import Client, Error, NotHeld
+from raftkv.client.guards import Guard
+from raftkv.common.protocol.versions import GUARDS_VERSION
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.etcd_calls import Calls, Watching
 from tests.support.long_tests import slow_test, slow_variants
@@ -216,3 +219,30 @@ def test_no_write_is_acknowledged_once_the_new_members_have_lost_their_directori
             assert calls.KV.Range(key=b"k").kvs[0].value == cluster[NEW].address.encode()
             with pytest.raises(grpc.RpcError):
                 calls.KV.Put(key=b"k", value=b"lost", timeout=1)
+
+
+@pytest.mark.parametrize("leader", [OLD, NEW])
+def test_block_of_a_lock_refuses_writes_in_a_mixed_cluster_once_its_loss_is_known(cluster, client):
+    with suppress(NotHeld), client.lock("guarding") as lock:
+        client.set("guarded", "held")
+        cluster.client(60).delete(lock.compare().key)
+        assert lock.lost.wait(60)
+        client.set("guarded", "lost")
+    assert client.get("guarded") == b"held"
+
+
+@slow_test
+def test_block_that_began_before_the_last_upgrade_is_guarded_by_the_cluster_after_it(release, tmp_path, monkeypatch):
+    monkeypatch.setattr(Guard, "is_void", lambda _: False)
+    with Cluster(tmp_path / "cluster", 3, SETTINGS, is_forked=True) as cluster:
+        start_mixed(cluster, release)
+        client, other = cluster.client(60), cluster.client(60)
+        with suppress(NotHeld), client.lock("guarding", 600) as lock:
+            client.set("guarded", "held")
+            cluster[OLD].stop()
+            del cluster[OLD].command
+            cluster[OLD].start()
+            wait_until(lambda: all(each.state_version >= GUARDS_VERSION for each in other.status()), "version 12")
+            other.delete(lock.compare().key)
+            client.set("guarded", "lost")
+        assert client.get("guarded") == b"held"

@@ -1,6 +1,6 @@
 """Mutants of what the state machine does for counters, locks and transactions."""
 
-from tests.harness.mutants.mutant import Mutant, Patch
+from tests.harness.mutants.mutant import Mutant, Patch, one_change
 
 _REQUESTS = "core/state/etcd/requests.py"
 _TEST_DATA = ("tests/modules/client/keys/test_everyday_data.py",)
@@ -9,6 +9,8 @@ _QUEUES, _LOCKS = "core/state/coordination/queues.py", "core/state/coordination/
 _JOB_INDEX = "core/state/coordination/job_index.py"
 _TEST_WORKERS = ("tests/modules/core/state/coordination",)
 _EFFECTS = "core/state/effects.py"
+_GUARDS = "core/state/coordination/guards.py"
+_TEST_GUARDS = "tests/modules/core/state/coordination/test_guards.py"
 
 
 def _simulated(name: str, module: str, place: str, old: str, new: str) -> Mutant:
@@ -42,6 +44,17 @@ EVERYDAY_DATA = [
         *("client/coordination/queues/job_ticket.py", "JobTicket.mark_started"),
         *("self._close_with(None)", "self.mark_finished()"),
     ),
+    one_change(
+        "guards: a former holder still writes",
+        *(_GUARDS, "_are_held", "return False", "pass"),
+        f"{_TEST_GUARDS}::test_paused_holders_lose_no_deposit",
+    ),
+    one_change(
+        "guards: a lock that ends within a batch still counts",
+        *(_GUARDS, "GuardedBatch._allows", " or verdict[0] != count", ""),
+        _TEST_GUARDS,
+    ),
+    _simulated("a lock's block guards no write", "client/guards.py", "Scope.guard_of", "if not tickets:", "if True:"),
     _simulated("a returned job is deleted", _QUEUES, "return_job", "job and op.sets_aside:", "job:"),
     _simulated(
         "a taken job stays free",

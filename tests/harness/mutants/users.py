@@ -23,7 +23,7 @@ USERS = [
     ),
     _mutant(
         "a write that was not checked is applied while authentication is enabled",
-        *(_MACHINE, "StateMachine._apply_operations", "if self.auth.enabled else", "if False else"),
+        *(_MACHINE, "StateMachine._apply_operations", "and auth_revision == UNCHECKED:", "and False:"),
         _TEST_CHANGES,
     ),
     _mutant(

@@ -26,13 +26,13 @@ def name():
     return uuid4().hex
 
 
-def hold(client, kind, name):
+def hold(client, kind, name, **options):
     """Enter the block of something that then has a key with a lease under the name."""
     if kind == "job":
         client.queue(name).put("job")
         return client.queue(name, ttl=600).take()
     arguments = {"lease": (), "semaphore": (name, 1)}.get(kind, (name,))
-    held = getattr(client, kind)(*arguments, ttl=600)
+    held = getattr(client, kind)(*arguments, ttl=600, **options)
     held.__enter__()
     if kind == "election":
         held.campaign()
@@ -95,7 +95,7 @@ def let_leases_run_out(monkeypatch):
 
 @pytest.mark.parametrize("kind", ["lock", "job"])
 def test_lost_holder_does_nothing_although_the_cluster_still_has_its_key(client, name, kind, monkeypatch):
-    held = hold(client, kind, name)
+    held = hold(client, kind, name, guard=False)
     let_leases_run_out(monkeypatch)
     assert client.exists(held.compare().key)
     assert_powerless(client, held, f"{name}-result")
@@ -209,7 +209,7 @@ def test_holders_do_nothing_in_a_restored_cluster_that_has_their_keys(lone, tmp_
     [node] = lone.nodes
     with ThreadPoolExecutor() as threads, lone.client(timeout=2) as client:
         with timeout_of(client):
-            held = [hold(client, kind, kind) for kind in ("lock", "job")]
+            held = [hold(client, kind, kind, guard=False) for kind in ("lock", "job")]
             client.queue("patient").put("job")
             patient = client.queue("patient", ttl=600).take(through_outages=True)
             client.backup(tmp_path / "backup")
