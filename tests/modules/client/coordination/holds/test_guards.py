@@ -10,6 +10,7 @@ import pytest
 
 from raftkv import Absent, AsyncClient, Client, Delete, Get, NotApplied, NotHeld, Put
 from raftkv.client.guards import Guard
+from tests.modules.client.coordination.holds.test_ends_of_holds import let_leases_run_out
 from tests.modules.client.real_nodes import call_lease
 from tests.support.processes import wait_until
 
@@ -121,19 +122,14 @@ def test_write_of_an_async_client_is_refused_after_the_loss(addresses, other, ta
     assert read() == before
 
 
-def test_client_that_knows_of_the_loss_sends_no_write(client, other, name):
-    """A cluster before version 12 would apply it, and a restored one may have the ticket again."""
-    with suppress(NotHeld), client.lock(name) as lock:
-        ticket = other.entry(lock.compare().key)
-        other.delete(ticket.key)
-        assert lock.lost.wait(60)
-        index = max(status.last_log_index for status in other.status())
-        for _ in range(20):
-            with pytest.raises(NotHeld):
-                client.set(name, "late")
-            with pytest.raises(NotHeld):
-                client.set_async(name, "late").result()
-        assert max(status.last_log_index for status in other.status()) < index + 20
+def test_client_that_knows_of_the_loss_sends_no_write_although_the_cluster_has_its_ticket(client, name, monkeypatch):
+    with suppress(NotHeld), client.lock(name, ttl=600) as lock:
+        let_leases_run_out(monkeypatch)
+        assert client.exists(lock.compare().key)
+        with pytest.raises(NotHeld):
+            client.set(name, "late")
+        assert isinstance(client.set_async(name, "late").exception(), NotHeld)
+    assert client.get(name) is None
 
 
 @pytest.mark.usefixtures("unaware")
