@@ -42,7 +42,7 @@ EVERYDAY_DATA = [
     _simulated(
         "a worker loop that ends acknowledges its unfinished job",
         *("client/coordination/queues/job_ticket.py", "JobTicket.mark_started"),
-        *("self._close_with(None)", "self.mark_finished()"),
+        *("self.hold.handle(Event.START)", "self.mark_finished()"),
     ),
     one_change(
         "guards: a former holder still writes",

@@ -25,7 +25,7 @@ def addresses(nodes):
     """A timed `acquire` and `close` give the cluster a second to respond, which an election on a busy machine exceeds.
     Not by `monkeypatch`, which some tests undo."""
     with (
-        mock.patch("raftkv.client.coordination.holds.tickets._RESPONSE_S", 10.0),
+        mock.patch("raftkv.client.coordination.holds.waiting._RESPONSE_S", 10.0),
         mock.patch("raftkv.client.coordination.holds.leases._CLOSE_S", 10.0),
     ):
         yield nodes.addresses

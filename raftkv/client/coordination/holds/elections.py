@@ -14,6 +14,7 @@ from raftkv.client.coordination.holds.holding import AsyncHolding, Holding
 from raftkv.client.coordination.holds.leases import LeaseRenewer, OnLost
 from raftkv.client.coordination.holds.locks import LockTicket
 from raftkv.client.coordination.holds.tickets import Ticket
+from raftkv.client.coordination.holds.waiting import Waiter
 from raftkv.client.errors import NotApplied, NotHeld
 from raftkv.client.guards import Blocks, unguarded
 from raftkv.client.store import RemoteStore
@@ -36,9 +37,9 @@ async def read_first_ticket(store: RemoteStore, name: bytes) -> tuple[list[KeyVa
 
 
 class _Candidacy(LockTicket):
-    async def _take(self, waits: bool) -> bool:
-        self.lease._is_for_election = True
-        return await super()._take(waits)
+    async def _take(self, waiter: Waiter, waits: bool) -> bool:
+        self.lease.is_for_election = True
+        return await super()._take(waiter, waits)
 
 
 class AsyncElection(AsyncHolding):

@@ -8,7 +8,7 @@ would repeat its handler, and finally set a healthy job aside.
 import logging
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, Protocol
+from typing import Final, Protocol, cast
 
 from raftkv.client.arguments import Seconds
 from raftkv.client.errors import NOT_DONE, NotApplied, NotHeld
@@ -29,9 +29,13 @@ class Guard(Protocol):
     @property
     def waits_for_space(self) -> bool: ...
 
-    def held_bytes(self, prefix: bytes) -> int: ...
-
     def is_void(self) -> bool: ...
+
+
+class _JobGuard(Guard, Protocol):
+    """A ticket that `waits_for_space`."""
+
+    def held_bytes(self, prefix: bytes) -> int: ...
 
     async def pause_for_space(self, seconds: float) -> bool: ...
 
@@ -44,7 +48,7 @@ async def transact_guarded(
 ) -> rpc.TxnResponse:
     """Like `RemoteStore.transact_with_ttls`, but raises NotHeld if a ticket is lost before the request is sent."""
     is_void: Callable[[], bool] | None = partial(_is_any_void, tickets) if tickets else None
-    if not (jobs := [ticket for ticket in tickets if ticket.waits_for_space]):
+    if not (jobs := [cast(_JobGuard, ticket) for ticket in tickets if ticket.waits_for_space]):
         return await store.transact_with_ttls(request, timed, None, is_void)
     request.reserve = request.reserve or 1
     pause = _FIRST_PAUSE_S
@@ -70,7 +74,7 @@ def _is_any_void(tickets: Sequence[Guard]) -> bool:
     return any(ticket.is_void() for ticket in tickets)
 
 
-def _can_never_fit(store: RemoteStore, jobs: Sequence[Guard], request: rpc.TxnRequest, refusal: NotApplied) -> bool:
+def _can_never_fit(store: RemoteStore, jobs: Sequence[_JobGuard], request: rpc.TxnRequest, refusal: NotApplied) -> bool:
     """Whether the transaction is larger than the quota or the store that has refused it. Its jobs count too, since they
     stay stored for as long as it waits."""
     status = leader.status if (leader := store.cluster.search.leader) else None

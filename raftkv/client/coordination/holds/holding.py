@@ -163,7 +163,7 @@ class AsyncHolding(AsyncReleasing):
             if self._is_reentrant:
                 if held.is_void():  # acquiring it anew would hide the loss from the outer `with` block
                     raise NotHeld("lost: release the lock before you acquire it again")
-                held.depth += 1
+                held.reentries += 1
                 return True
             if held.is_void():
                 held.close()
@@ -173,7 +173,7 @@ class AsyncHolding(AsyncReleasing):
                 return False
             if "lost" in self.__dict__:
                 self.lost.clear()
-            ticket.hold(owner, self._report_loss)
+            ticket.hand_over(owner, self._report_loss)
             if self._blocks is not None:
                 self._blocks.ticket = ticket
             return True
@@ -195,10 +195,10 @@ class AsyncHolding(AsyncReleasing):
         await self._release_level()
 
     async def _release_level(self) -> None:
-        if (held := self._wait_queue.held()) is None or held.depth == 1:
+        if (held := self._wait_queue.held()) is None or not held.reentries:
             self._stop_guarding()
-        if (ticket := self.holder()).depth > 1:
-            ticket.depth -= 1
+        if (ticket := self.holder()).reentries:
+            ticket.reentries -= 1
         else:
             await closing(ticket, ticket.release())
 
@@ -235,7 +235,8 @@ class AsyncHolding(AsyncReleasing):
     def _holds(self) -> int:
         if not self._wait_queue:
             return 0
-        return sum([each.depth for each in self._own_tickets() if self._is_reentrant or not each.is_void()])
+        held = [ticket for ticket in self._own_tickets() if ticket.is_acquired]
+        return sum([1 + ticket.reentries for ticket in held if self._is_reentrant or not ticket.is_void()])
 
     def _holds_after_block(self) -> int:
         return self._holds() - 1 if self._is_reentrant else 0
@@ -243,7 +244,7 @@ class AsyncHolding(AsyncReleasing):
     def _unwind(self, holds: int) -> None:
         for ticket in self._own_tickets():
             if holds > 0:
-                ticket.depth = min(ticket.depth, holds)
+                ticket.reentries = min(ticket.reentries, holds - 1)
             else:
                 self._stop_guarding()
                 ticket.close()

@@ -12,9 +12,11 @@ from collections.abc import Coroutine
 from typing import Any, Self
 
 from raftkv.client.arguments import Seconds, checked_name, checked_ttl
+from raftkv.client.coordination.holds.hold import State
 from raftkv.client.coordination.holds.holding import AsyncHolding, Holding
 from raftkv.client.coordination.holds.leases import LeaseRenewer, OnLost
 from raftkv.client.coordination.holds.tickets import Ticket, WaitQueue
+from raftkv.client.coordination.holds.waiting import Waiter
 from raftkv.client.errors import NotHeld
 from raftkv.client.guards import Blocks
 from raftkv.common.protocol import signatures as ops
@@ -24,7 +26,6 @@ from raftkv.wire.raft_pb2 import WaitRequest
 
 
 class LockTicket(Ticket):
-    _waits_with_key = True
     _token = 0
     """The token of the wait at the leader that the next request begins if the lock is taken; 0: it begins none."""
 
@@ -44,29 +45,31 @@ class LockTicket(Ticket):
         lock = ops.LockShared if self._is_shared else ops.Lock
         return lock(self._name, self._value, lease, ttl, self._token, process)
 
-    async def _take(self, waits: bool) -> bool:
+    async def _take(self, waiter: Waiter, waits: bool) -> bool:
         """Write this client's key for the lock. If other clients are ahead and `waits` is true, the same operation
         registers a wait at the leader, and this method awaits the leader's `Wakeup` (raft.proto). The leader also ends
         the wait if the key is deleted."""
         revision = TRY_NOW
         while revision == TRY_NOW:
-            self._token, wakeups = self.store.expect(self.wake, is_tentative=True) if waits else (0, [0])
+            self._token, wakeups = self.store.expect(waiter.wake, is_tentative=True) if waits else (0, [0])
             try:
-                is_held, revision, _ = await self._attach()
+                is_held, revision, _ = await self._request(waiter)
                 if revision and not is_held:
                     self.store.confirm(self._token)
-                    revision = await self._await_wakeup(wakeups)
+                    revision = await waiter.await_wakeup(wakeups, self.lease)
             finally:
                 self.store.forget(self._token)
-            if not revision and self._has_key:
+            if not revision and self.hold.state is State.QUEUED:
                 request = WaitRequest(name=self._name, lease=self.lease.id, is_shared=self._is_shared)
-                revision = await self._wait_at_leader(request)
-        self.revision = revision
+                revision = await waiter.wait_at_leader(request, self.lease)
+        if revision > 0:
+            self.hold.grant(revision)
         return revision > 0 and self.lease.is_alive
 
-    def release(self) -> Coroutine[Any, Any, object]:
+    async def release(self) -> None:
         unlock = ops.UnlockShared if self._is_shared else ops.Unlock
-        return self._leave(unlock(self._name, self.lease.id, self.revision))
+        operation = unlock(self._name, self.lease.id, self.hold.revision)
+        await self._leave(self.hold.release(operation, self.lease.is_alive))
 
 
 class AsyncLock(AsyncHolding):

@@ -1,29 +1,40 @@
 """A worker's hold on one job: takes it, and acknowledges or returns it (holds/tickets.py)."""
 
-from collections.abc import Iterator, Sequence
+import math
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Protocol
 
+from raftkv.client.coordination.holds.hold import IN_DOUBT, Command, Event, Hold
 from raftkv.client.coordination.holds.holding import closing
 from raftkv.client.coordination.holds.leases import LeaseRenewer, Undo
-from raftkv.client.coordination.holds.tickets import POLL_S, ReportLoss, Ticket, WaitQueue
-from raftkv.client.coordination.queues.isolation import Isolation
+from raftkv.client.coordination.holds.tickets import ReportLoss, Ticket, WaitQueue
+from raftkv.client.coordination.holds.waiting import POLL_S, Waiter
 from raftkv.client.coordination.queues.job_log import LOG, log_fields
 from raftkv.client.discovery.search import Backoff
 from raftkv.client.errors import Error, NotApplied, OutcomeUnknown
-from raftkv.client.pipeline.calls import CALL, Applied
+from raftkv.client.failures import REFUSALS
+from raftkv.client.pipeline.calls import Applied
+from raftkv.client.runtime.clock import now
 from raftkv.client.runtime.tasks import Signal, sleep
 from raftkv.client.store import RemoteStore, StoreCall
 from raftkv.common.protocol import signatures as ops
 from raftkv.common.protocol.key_ranges import quoted
 from raftkv.common.protocol.operations import encode_arguments
 from raftkv.common.protocol.queue_keys import JOBS, TAKEN, TakenJob, decode_job
+from raftkv.common.rpc import StatusCode
+from raftkv.common.system.unpatched_clock import monotonic
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.raft_pb2 import WaitRequest
 
 _LARGE_JOB_BYTES: Final = 64 << 10
 _NO_JOB: Final = TakenJob(b"", b"", 0, False)
+_REFUSED_S: Final = 0.25
+"""The pause before a refused acknowledgement or release is repeated. It has to be far shorter than a lease."""
+ACK_IN_DOUBT: Final = (
+    "a transaction with `acking` has had an unknown outcome, so the job runs again unless it was applied"
+)
 _ACK_GOES_ON: Final = "the client repeats the acknowledgement in the background, until it is closed"
 
 
@@ -39,17 +50,29 @@ class JobSource(Protocol):
     seems_empty: bool
 
 
+class Gate(Protocol):
+    """Keeps a worker from taking jobs while another one runs a job alone."""
+
+    def mark_busy(self) -> bool: ...
+
+    def mark_idle(self) -> None: ...
+
+
 class JobTicket(Ticket):
     """A worker's hold on a job."""
 
+    _is_for_job = True
     job = _NO_JOB
+    isolation: Gate | None = None
+    on_refusal: Callable[[Error], bool] | None = None
+    """A hook for the adapters. It gets the error if the write that settles a job is refused for lack of a login or a
+    right, and returns whether to repeat the write."""
+    _first_refused_at = math.inf
+    has_stopped_write = False
+    """Whether `stop` has ended a write that was waiting for space."""
     is_set_aside = False
     """The cluster has confirmed that `release` has moved the job to the failed jobs."""
-    _doubts = 0
-    isolation: Isolation | None = None
-    """That of the `work` loop to which the ticket belongs."""
-    _finished_in: object = None
-    """The cluster's identity if the job was finished while it was held."""
+    _before_return: Undo | None = None
 
     def __init__(self, jobs: JobSource, queue: WaitQueue, through_outages: bool) -> None:
         super().__init__(jobs.renewer, queue, jobs.name, jobs.ttl, JOBS)
@@ -69,30 +92,36 @@ class JobTicket(Ticket):
     def waits_for_space(self) -> bool:
         return self.on_refusal is None  # an adapter handles a full store itself
 
+    @property
+    def is_ack_in_doubt(self) -> bool:
+        """Whether a transaction with `acking` may or may not have been applied. The job must then be returned."""
+        return self.hold.state in IN_DOUBT
+
     def held_bytes(self, prefix: bytes) -> int:
+        """Return the size of the job, if it is stored under the prefix."""
         return len(self.job.value) if (self._name + JOBS + self.job.id).startswith(prefix) else 0
+
+    # ---- taking ------------------------------------------------------------------------------------------------------
 
     def _attaching(self, lease: int, ttl: int = 0, process: bytes = b"") -> tuple[Any, ...]:
         jobs = self._jobs
-        self._undo = partial(_return_untried, self.store, lease, jobs.names)
         if len(jobs.names) > 1:
             return ops.TakeAnyJob(jobs.name, lease, ttl, jobs.max_attempts, next(jobs.turns), process)
         return ops.TakeJob(jobs.name, lease, ttl, jobs.max_attempts, process)
 
-    async def _take(self, waits: bool) -> bool:
-        while not self._jobs.seems_empty or await self._has_job(waits):
+    async def _take(self, waiter: Waiter, waits: bool) -> bool:
+        while not self._jobs.seems_empty or await self._has_job(waiter, waits):
             while self.isolation is not None and not self.isolation.mark_busy():
-                self._time_left()  # raises after `stop` or `close`
+                waiter.time_left()  # raises after `stop` or `close`
                 await sleep(POLL_S)
-            if self._accept(await self._attach()):
+            if self._accept(await self._request(waiter)):
                 return self.lease.is_alive
-            if self._is_behind and not waits:
+            if waiter.is_behind and not waits:
                 break
         return False
 
     def _accept(self, applied: Applied) -> bool:
-        """Process the result of a take, and return whether it has got a job. If the queue is empty, this sets
-        `_is_behind`."""
+        """Process the result of a take, and return whether it has got a job."""
         jobs = self._jobs
         job = decode_job(applied.value) if applied.value else _NO_JOB
         if len(jobs.names) > 1 and applied.value:
@@ -100,7 +129,6 @@ class JobTicket(Ticket):
             job = job._replace(id=id)
         if applied.is_done:
             self.job = job
-            self.revision = applied.revision
             jobs.seems_empty = not job.has_more
             if self._through_outages:
                 self.lease.trusts_clock = self.is_void()
@@ -108,17 +136,19 @@ class JobTicket(Ticket):
         if applied.value:
             self._log_set_aside(job)
         elif not (applied.revision or self.lease.has_run_out()):  # with a revision, the queue may have another job
-            jobs.seems_empty = self._is_behind = True
-        self._replace_lease()
+            jobs.seems_empty = True
+            if self.waiter is not None:
+                self.waiter.is_behind = True
+        self._start_over()
         return False
 
-    async def _has_job(self, waits: bool) -> bool:
+    async def _has_job(self, waiter: Waiter, waits: bool) -> bool:
         """Ask the leader whether there may be a job to take. With `waits`, wait until there may be one."""
         if not waits:
-            return bool((await self._ask(WaitRequest(name=self._jobs.name))).revision)
+            return bool((await waiter.ask(WaitRequest(name=self._jobs.name))).revision)
         if self.isolation is not None:
             self.isolation.mark_idle()
-        await self._wait_at_leader(WaitRequest(name=self._jobs.name))
+        await waiter.wait_at_leader(WaitRequest(name=self._jobs.name), self.lease)
         return True
 
     def _log_set_aside(self, job: TakenJob, reason: str | None = None) -> None:
@@ -128,107 +158,115 @@ class JobTicket(Ticket):
         cause = job.attempts if reason is None else reason
         LOG.warning(text, repr(job.id)[2:-1], quoted(self._name), cause, extra=log_fields(self._name, job))
 
-    def is_sent(self) -> bool:
-        """Whether a request to take a job has been sent. If the request is still unsent, this withdraws it. Once it is
-        sent, the caller should await the response: giving up would take a job, only to return it."""
-        return self._call is not None and self._call.code != CALL and not self._call.withdraw()
+    def take_call(self) -> StoreCall:
+        """Return a take for the caller to send. Its outcome goes to `hold_or_close`."""
+        self._own_queue.append(self)
+        return self.store.new_call(*self._register(), None, self.lease.may_get_no_key)
+
+    async def hold_or_close(self, outcome: Applied | Error, report_loss: ReportLoss) -> None:
+        with suppress(Error):  # if the error persists, a later take waits for the cluster or raises the error
+            if isinstance(outcome, NotApplied):
+                self._refused(outcome)
+            elif isinstance(outcome, Applied) and self._accept(await self._responded(outcome)) and self.lease.is_alive:
+                self.store.outage.end()
+                self.hand_over(None, report_loss)
+                return self.mark_unstarted()
+        return self.close()
+
+    # ---- holding -----------------------------------------------------------------------------------------------------
 
     def conditions(self) -> list[rpc.Compare]:
         """Compare the key's lease too: after a restore, another worker may create the same key at the same revision."""
         return [*super().conditions(), rpc.Compare(key=self.key, target=rpc.Compare.LEASE, lease=self.lease.id)]
 
+    async def pause_for_space(self, seconds: float) -> bool:
+        """Pause a guarded write for this time, or until the ticket is lost. Returns False if `stop` is set."""
+        until = monotonic() + seconds
+        while (left := until - monotonic()) > 0 and not self.is_void():
+            if self.stop is not None and self.stop.is_set():
+                self.has_stopped_write = True
+                return False
+            await sleep(min(left, POLL_S))
+        self._renewer.check_open()
+        return True
+
     def mark_unstarted(self) -> None:
         """From now on, `close` returns the held job without counting the attempt."""
-        self._close_with(partial(_return_untried, self.store, self.lease.id, [self._name]))
+        self.hold.handle(Event.PUT_OFF)
 
-    def mark_started(self) -> None:
-        """From now on, `close` returns the job and counts the attempt."""
-        self._close_with(None)
+    def mark_started(self, before_return: Undo | None = None) -> None:
+        """From now on, `close` returns the job and counts the attempt. It first makes the write `before_return`."""
+        self._before_return = before_return
+        self.hold.handle(Event.START)
 
     def mark_finished(self) -> None:
-        """From now on, `close` acknowledges the job, unless `ack` has done so. This does nothing if the job is lost
-        already: a handler that sees `lost` returns with its work undone."""
-        self._note_finish()
-        if self._finished_in is not None:
-            self._close_with(partial(_ack_after_close, self.store, self._ack(), self._finished_in))
-            self.lease.has_finished_job = True
+        """From now on, `close` acknowledges the job, unless it is lost already."""
+        # Read the identity first: after a restore, leases are lost before it changes.
+        self.hold.finish(self.store.cluster.search.identity, self.lease.is_alive)
 
-    def _note_finish(self) -> None:
-        identity = self.store.cluster.search.identity  # first: after a restore, leases are lost before it changes
-        if self._finished_in is None and self.lease.is_alive:
-            self._finished_in = identity
+    def begin_transaction(self) -> None:
+        """Call this before a transaction that may acknowledge the job, and `end_transaction` after it."""
+        self.hold.handle(Event.BEGIN_TRANSACTION)
 
-    def _is_ack_void(self) -> bool:
-        """Whether the acknowledgement must not be sent. That of a job that was finished in time may be sent even after
-        the lease has run out here: the cluster does not count an outage, and applies it only if it still has the hold.
-        But a restored cluster may have the same hold, and lack what the job has written."""
-        identity = self._finished_in
-        return not self.lease.is_alive and (identity is None or identity is not self.store.cluster.search.identity)
+    def end_transaction(self, has_acked: bool | None) -> None:
+        """Record whether the transaction has acknowledged the job, which closes the ticket; None: unknown."""
+        if has_acked:
+            self.hold.handle(Event.CONFIRMED)
+            self.close()
+        else:
+            self.hold.handle(Event.OUTCOME_UNKNOWN if has_acked is None else Event.NOT_ACKED)
 
-    def _close_with(self, undo: Undo | None) -> None:
-        self._undo = undo
-        if self.depth:  # closing the client has the same effect as closing the ticket
-            self.lease.reserve(self.lease.id, undo)
+    # ---- settling ----------------------------------------------------------------------------------------------------
 
     def _ack(self) -> ops.AckJob:
-        return ops.AckJob(self._name, self.lease.id, self.revision, self.job.id)
+        return ops.AckJob(self._name, self.lease.id, self.hold.revision, self.job.id)
+
+    def _is_ack_void(self) -> bool:
+        return not self.hold.may_send_ack(self.store.cluster.search.identity)
+
+    def ack_call(self) -> StoreCall:
+        """Return the first attempt of the acknowledgement, for the caller to send. Its outcome goes to `ack`."""
+        self.hold.ack(self.store.cluster.search.identity, self.lease.is_alive)
+        return self.store.new_call(*encode_arguments(self._ack()), None, self._is_ack_void)
 
     async def ack(self, outcome: bool | Error | None = None) -> None:
-        """Acknowledge the job. `outcome` is that of a first attempt, if `ack_and_take` has made one."""
-        self.depth = 0
-        if not self.lease.has_finished_job:
-            self._undo = None
-            self._note_finish()
+        """Acknowledge the job. `outcome` is that of `ack_call`, if there was one. If this is cancelled, the caller's
+        `close` does the cleanup of the state ACKING or ACKING_FINISHED (hold.py)."""
+        command = self.hold.ack(self.store.cluster.search.identity, self.lease.is_alive)
+        if command is Command.RAISE_IN_DOUBT:
+            raise OutcomeUnknown(ACK_IN_DOUBT, "ABORTED")
         backoff = doubt = None
-        while self._has_key:
+        while command is Command.SEND:
             is_alone = outcome is None
             try:
                 if isinstance(outcome, Error):
                     raise outcome
                 if is_alone and not self._is_ack_void():
                     outcome = await self.store.apply(*encode_arguments(self._ack()), None, self._is_ack_void)
-                self._undo = None
-                if not (outcome or (doubt and await self._was_acknowledged())):
-                    self.raise_lost()
-                self._report_loss = None
-                self._has_key = False
+                if outcome or (doubt and await self._was_acknowledged()):
+                    self.hold.handle(Event.CONFIRMED)
+                    return
+                break
             except Error as error:
                 outcome = None
                 doubt = error if isinstance(error, OutcomeUnknown) else doubt
                 # Another write in the same request may have caused the error, so retry the acknowledgement alone.
                 if not (is_alone or error._has_timed_out) or await self.pause_if_refused(error):
                     continue
-                if self._finished_in is None or not self.store.outage.is_transient(error):
+                if not self.store.outage.is_transient(error):
                     raise doubt or error from None
                 if self.lease.trusts_clock:
-                    self.mark_finished()
+                    self.hold.handle(Event.ACK_TIMED_OUT)
                     failure = OutcomeUnknown._because(error._reason, _ACK_GOES_ON, error.code)
                     failure._has_timed_out = error._has_timed_out
                     raise failure from None
                 if not self._is_ack_void():  # otherwise the next iteration reports the loss
                     await self.store.outage.pause(error, backoff := backoff or Backoff())
-
-    @property
-    def is_ack_in_doubt(self) -> bool:
-        """Whether a transaction with `acking` may or may not have been applied. The job must then be returned, which
-        does nothing if it is gone: an acknowledgement could remove it without its effects."""
-        return self._doubts > 0
-
-    def begin_transaction(self) -> None:
-        """Call this before a transaction that may acknowledge the job, and `end_transaction` after it."""
-        self._doubts += 1  # until proven otherwise, since an interrupt may come anywhere
-        self.may_delete_key = True
-
-    def end_transaction(self, has_acked: bool | None) -> None:
-        """Record whether the transaction has acknowledged the job, which closes the ticket; None: unknown."""
-        if has_acked:
-            self.depth = 0
-            self._undo = None
-            self._report_loss = None
-            self._has_key = False
-            self.close()
-        self._doubts -= has_acked is not None
-        self.may_delete_key = False
+        self.hold.handle(Event.REJECTED)
+        if doubt:
+            self.lease.lose()
+            raise doubt
+        self.raise_lost()
 
     async def _was_acknowledged(self) -> bool:
         """Whether an attempt with an unknown outcome has succeeded: the job is gone, though its lease has lasted."""
@@ -242,46 +280,49 @@ class JobTicket(Ticket):
         sets_aside = reason is not None or (counts and 0 < self._jobs.max_attempts <= self.job.attempts)
         self._jobs.seems_empty = False
         operation = ops.ReturnJob(self._name, self.lease.id, self.revision, delay or 0, counts, sets_aside, self.job.id)
-        if not counts:
-            self.lease.reserve(self.lease.id, partial(self.store.apply, *encode_arguments(operation)))
+        command = self.hold.release(operation, self.lease.is_alive)
         is_costly = (sets_aside or not counts) and len(self.job.value) >= _LARGE_JOB_BYTES
-        if await (self._leave_in_turn if is_costly else self._leave)(operation) and sets_aside:
+        if await (self._leave_in_turn if is_costly else self._leave)(command) and sets_aside:
             self.is_set_aside = True
             self._log_set_aside(self.job, reason)
 
-    async def _leave_in_turn(self, operation: ops.ReturnJob) -> bool:
+    async def _leave_in_turn(self, command: Command) -> bool:
         """Like `_leave`, but after the client's previous return of a large job has ended. Each member copies the job,
         so hundreds of these operations in one entry would stop all writes for seconds."""
         store = self.store
         done = Signal()
-        self._undo = partial(store.apply, *encode_arguments(operation))
         previous, store.last_return = store.last_return, done
         try:
             if previous is not None and not previous.is_set():
                 await previous.wait(self._renewer.release_timeout(min(store.timeout, self.lease.remaining / 2)))
-            return await self._leave(operation)
+            return await self._leave(command)
         finally:
             done.set()
 
-    # ---- for `ack_and_take` ------------------------------------------------------------------------------------------
+    async def pause_if_refused(self, error: Error) -> bool:
+        """Return True, after a pause, if the write that has failed should be repeated (`on_refusal`)."""
+        if self.on_refusal is None or StatusCode[error.code] not in REFUSALS or self.is_void():
+            return False
+        # Retry while the lease has time left, or for one ttl after the first refusal. A limit is needed, since a client
+        # that can't log in never learns that its lease has ended. `remaining` alone would not do, since it
+        # underestimates the lease's time after an outage.
+        self._first_refused_at = min(self._first_refused_at, now())
+        may_last = self.lease.remaining or now() < self._first_refused_at + self.lease.ttl
+        if not (may_last and self.on_refusal(error)):
+            return False
+        await sleep(_REFUSED_S)
+        return True
 
-    def _ack_call(self) -> StoreCall:
-        self.depth = 0
-        return self.store.new_call(*encode_arguments(self._ack()), None, self._is_ack_void)
-
-    def _take_call(self) -> StoreCall:
-        self._own_queue.append(self)
-        return self.store.new_call(*self._register(), None, self.lease.may_get_no_key)
-
-    async def _hold_or_close(self, outcome: Applied | Error, report_loss: ReportLoss) -> None:
-        with suppress(Error):  # if the error persists, a later take waits for the cluster or raises the error
-            if isinstance(outcome, NotApplied):
-                self._refused(outcome)
-            elif isinstance(outcome, Applied) and self._accept(await self._attached(outcome)) and self.lease.is_alive:
-                self.store.outage.end()
-                self.hold(None, report_loss)
-                return self.mark_unstarted()
-        return self.close()
+    def _undo(self, command: Command) -> Undo | None:
+        match command:
+            case Command.RETURN_UNTRIED:
+                names = self._jobs.names if self.job is _NO_JOB else [self._name]
+                return partial(_return_untried, self.store, self.lease.id, names)
+            case Command.RETURN_TRIED:  # the revocation does that
+                return self._before_return
+            case Command.REPEAT_ACK:
+                return partial(_ack_after_close, self.store, self._ack(), self.hold)
+        return super()._undo(command)
 
 
 async def _return_untried(store: RemoteStore, lease: int, names: list[bytes]) -> None:
@@ -290,9 +331,8 @@ async def _return_untried(store: RemoteStore, lease: int, names: list[bytes]) ->
     await store.gather(store.apply(*encode_arguments(ops.ReturnJob(name, lease))) for name in names)
 
 
-async def _ack_after_close(store: RemoteStore, ack: ops.AckJob, identity: object) -> None:
-    """Acknowledge a job in the background, unless a restore has changed the cluster's `identity`."""
-    await store.apply(*encode_arguments(ack), None, lambda: store.cluster.search.identity != identity)
+async def _ack_after_close(store: RemoteStore, ack: ops.AckJob, hold: Hold) -> None:
+    await store.apply(*encode_arguments(ack), None, lambda: not hold.may_send_ack(store.cluster.search.identity))
 
 
 async def ack_and_take(
@@ -304,10 +344,10 @@ async def ack_and_take(
     Afterwards each new ticket is either held but not started, or closed. After an exception, the caller closes all."""
     outcomes: list[Any] = [None] * len(finished)
     if new or len(finished) > 1:  # else there is nothing to send together
-        calls = [ticket._ack_call() for ticket in finished] + [ticket._take_call() for ticket, _ in new]
+        calls = [ticket.ack_call() for ticket in finished] + [ticket.take_call() for ticket, _ in new]
         outcomes = await store.finish_all(calls)
     for (ticket, report_loss), outcome in zip(new, outcomes[len(finished) :], strict=True):
-        await ticket._hold_or_close(outcome, report_loss)
+        await ticket.hold_or_close(outcome, report_loss)
     errors: list[Error | None] = []
     for ticket, outcome in zip(finished, outcomes, strict=False):
         try:

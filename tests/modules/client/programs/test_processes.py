@@ -197,8 +197,8 @@ def test_thread_of_a_child_waits_while_another_replaces_the_parts_of_the_client(
 # ---- gevent and eventlet ---------------------------------------------------------------------------------------------
 
 CREATE = """
-    from raftkv.client.coordination.holds import tickets
-    tickets._RESPONSE_S = 30.0  # else a timed `acquire` raises unless the cluster responds within a second
+    from raftkv.client.coordination.holds import waiting
+    waiting._RESPONSE_S = 30.0  # else a timed `acquire` raises unless the cluster responds within a second
     one, two = (Client([each.replace("127.0.0.1", "localhost") for each in addresses], timeout=30) for _ in "12")
 """
 USE = """

@@ -44,7 +44,7 @@ def precede(monkeypatch, owner, method, action):
 @pytest.mark.parametrize("others", [0, 20])
 def test_job_that_is_taken_but_not_handed_out_keeps_all_attempts(client, worker, name, monkeypatch, others):
     queues = worker.queue_group([*(f"{name}-{n}" for n in range(others)), name], ttl=600)
-    precede(monkeypatch, Ticket, "hold", worker.close)
+    precede(monkeypatch, Ticket, "hand_over", worker.close)
     with pytest.raises(NotApplied, match="closed"):
         queues.take()
     assert client.queue(name).take(0).attempts == 1
@@ -88,7 +88,7 @@ def test_close_completes_a_release_that_counts_no_attempt(client, worker, name, 
 
 
 def test_lock_that_close_has_released_is_not_handed_out(worker, name, monkeypatch):
-    precede(monkeypatch, Ticket, "hold", worker.close)
+    precede(monkeypatch, Ticket, "hand_over", worker.close)
     with pytest.raises(NotApplied, match="closed"):
         worker.lock(f"{name}-lock", ttl=600).acquire()
 

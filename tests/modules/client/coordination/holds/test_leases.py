@@ -367,9 +367,8 @@ async def test_wait_for_acknowledgements_does_not_include_the_revocation(clock, 
 
     store.revoke, is_over, acknowledged = hang, asyncio.Event(), []
     lease = await AsyncLease(renewer := LeaseRenewer(store), 10).grant()
-    lease.has_finished_job = True
     clock.now += 10 * is_lost
-    lease.retire(undo=acknowledge)
+    lease.retire(undo=acknowledge, acknowledges_job=True)
     await asyncio.wait_for(renewer.await_acknowledgements(600), 10)
     assert acknowledged == [lease.id]
     is_over.set()

@@ -26,7 +26,7 @@ from raftkv import (
     WrongType,
     WrongValue,
 )
-from raftkv.client.coordination.holds import tickets
+from raftkv.client.coordination.holds import waiting
 from raftkv.client.coordination.holds.leases import KeptLease
 from raftkv.client.coordination.holds.once import Once
 from raftkv.common.protocol.operations import Code
@@ -218,7 +218,7 @@ def test_nested_names_do_not_share_jobs(client, name):
 
 
 def test_short_timeout_waits_for_the_first_response(addresses, name, monkeypatch):
-    monkeypatch.setattr(tickets, "_RESPONSE_S", 3600.0)
+    monkeypatch.setattr(waiting, "_RESPONSE_S", 3600.0)
     with Client(addresses, timeout=30) as client:
         assert client.lock(name).acquire(timeout=1e-6)
         assert not client.lock(name).acquire(timeout=1e-6)
@@ -228,7 +228,7 @@ def test_short_timeout_waits_for_the_first_response(addresses, name, monkeypatch
 
 
 def test_short_timeout_waits_longer_for_a_leader_that_is_reachable(addresses, name, monkeypatch):
-    monkeypatch.setattr(tickets, "_RESPONSE_S", -1.0)
+    monkeypatch.setattr(waiting, "_RESPONSE_S", -1.0)
     monkeypatch.setattr("raftkv.client.discovery.search._TRUST_S", 3600.0)
     with Client(addresses, timeout=30) as client:
         client.get(name)
@@ -250,9 +250,9 @@ def delay_response_to_take(client, monkeypatch, meanwhile):
 
 def test_timeout_does_not_cancel_a_take_that_was_sent(client, name, monkeypatch):
     client.queue(name).put("job")
-    monkeypatch.setattr(tickets, "_SLOW_RESPONSE_S", -1.0)
-    delay_response_to_take(client, monkeypatch, lambda: monkeypatch.setattr(tickets, "_RESPONSE_S", -1.0))
-    monkeypatch.setattr(tickets, "_RESPONSE_S", 3600.0)
+    monkeypatch.setattr(waiting, "_SLOW_RESPONSE_S", -1.0)
+    delay_response_to_take(client, monkeypatch, lambda: monkeypatch.setattr(waiting, "_RESPONSE_S", -1.0))
+    monkeypatch.setattr(waiting, "_RESPONSE_S", 3600.0)
     assert client.queue(name).take(1e-6).attempts == 1
 
 

@@ -79,7 +79,7 @@ def test_program_does_not_read_the_commands_from_a_pipe(run, say):
 
 def test_lock_that_is_not_free_in_time_gives_status_124(run, client, monkeypatch):
     monkeypatch.setattr(
-        "raftkv.client.coordination.holds.tickets._RESPONSE_S", 30.0
+        "raftkv.client.coordination.holds.waiting._RESPONSE_S", 30.0
     )  # a later response gives status 125
     with client.lock("nightly"):
         for timeout in ("0", "100ms"):
