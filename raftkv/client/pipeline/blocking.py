@@ -5,7 +5,7 @@ when their responses arrive. When it leaves, it wakes a successor. If no caller 
 (for a future, a renewal, or a wait for a job), a reader thread takes over. The role only saves wakeups: any thread may
 read under the lock, and the worker does if a response is late.
 
-The spare driver (interrupts.py, rule 5) has its own connection and session. Its writes must not overtake earlier
+The fallback driver (interrupts.py, rule 5) has its own connection and session. Its writes must not overtake earlier
 futures, so callers run no I/O steps while there are any. Renewals and revocations use it too while a step is suspended.
 """
 
@@ -50,9 +50,9 @@ class BlockingDriver(Driver):
         """The reader's role. Its holder is the reader's `PendingCall` or `LoneCall`, or the reader thread."""
         self._futures = Futures(self.worker, cluster.timeout)
         self._reader_thread = self._new_reader_thread()
-        self._spare: BlockingDriver | None = None
+        self._fallback: BlockingDriver | None = None
         self._diverted: set[int] = set()
-        """The threads that may have futures at the spare driver. Their later calls go there too, to stay in order."""
+        """The threads that may have futures at the fallback driver. To stay in order, their later calls go there."""
         self.waits_for_writes = True
         """False if the client's `with` block has ended, which has waited already or must not wait."""
         self._closes_after = 0.0
@@ -118,7 +118,7 @@ class BlockingDriver(Driver):
         if RUNNER.get() is CALLERS_THREAD:
             return self.run(call)
         if self.io.is_blocked_by_caller(self.worker.threads) and not (call.is_submitted or self.worker.refusal()):
-            return await self._get_spare().finish(call)
+            return await self._get_fallback().finish(call)
         return await self._finish_in_background(call)
 
     async def wait_for(self, call: PendingCall, seconds: float) -> bool:
@@ -234,9 +234,9 @@ class BlockingDriver(Driver):
 
     def begin(self, call: PendingCall) -> Future[Any]:
         """Submit the call, and return its future. Raises NotApplied."""
-        if (self.io.owners or self._diverted) and (spare := self.for_caller()) is not self:
+        if (self.io.owners or self._diverted) and (fallback := self.for_caller()) is not self:
             self._diverted.add(threading.get_ident())
-            return spare.begin(call)
+            return fallback.begin(call)
         if not self._futures.is_used:
             self._futures.begin_use()
         try:
@@ -252,7 +252,7 @@ class BlockingDriver(Driver):
 
     @property
     def has_futures(self) -> bool:
-        return bool(self._futures.pending) or (self._spare is not None and self._spare.has_futures)
+        return bool(self._futures.pending) or (self._fallback is not None and self._fallback.has_futures)
 
     def _new_reader_thread(self) -> Worker:
         thread = Worker(self.worker)
@@ -301,8 +301,8 @@ class BlockingDriver(Driver):
                 adopted = [call for call in self.unfinished_calls() if call in lone.pending]
             for call in [*adopted, *self._futures.pending.copy(), *self._callers.copy()]:
                 call.wait(until - monotonic())
-        if self._spare is not None:
-            self._spare.wait_for_calls()
+        if self._fallback is not None:
+            self._fallback.wait_for_calls()
 
     def wait_for_writes(self, until: float) -> None:
         """Wait for the writes of the unfinished futures, before the client is closed."""
@@ -310,13 +310,13 @@ class BlockingDriver(Driver):
             self._closes_after = until
         else:
             self._futures.wait_for_writes(until)
-        if self._spare is not None:
-            self._spare.wait_for_writes(until)
+        if self._fallback is not None:
+            self._fallback.wait_for_writes(until)
 
     def _close(self) -> None:
         self._futures.wait_for_writes(self._closes_after)
         super()._close()
-        self._drop_spare()
+        self._drop_fallback()
         thread = self._reader_thread
         if thread.is_running or self._futures.pending:
             self._reader_thread.try_wake()
@@ -326,34 +326,34 @@ class BlockingDriver(Driver):
                 self._futures.complete_ended(Worker())
         self._futures.log_failures()
 
-    # ---- the spare driver --------------------------------------------------------------------------------------------
+    # ---- the fallback driver -----------------------------------------------------------------------------------------
 
     def for_caller(self) -> BlockingDriver:
         thread = threading.get_ident()
-        spare = self._spare
-        if thread in self._diverted and not (spare and spare._futures.pending):
+        fallback = self._fallback
+        if thread in self._diverted and not (fallback and fallback._futures.pending):
             self._diverted.discard(thread)
         if not (thread in self.io.owners or thread in self._diverted):
             return self
         if self.worker.is_own_thread() or self.worker.refusal():
             return self
         self.io.is_suspended |= thread in self.io.owners
-        return self._get_spare().for_caller()
+        return self._get_fallback().for_caller()
 
-    def _get_spare(self) -> BlockingDriver:
-        if (spare := self._spare) is None:
+    def _get_fallback(self) -> BlockingDriver:
+        if (fallback := self._fallback) is None:
             addresses = [member.address for member in self._search.members if member.is_given]
             cluster = Cluster(addresses, self._timeout, self.cluster.access, self.cluster)
-            spare = BlockingDriver(cluster, self._breaker.is_enabled)
-            spare.waits = self.waits
-            self._spare = spare
-        return spare
+            fallback = BlockingDriver(cluster, self._breaker.is_enabled)
+            fallback.waits = self.waits
+            self._fallback = fallback
+        return fallback
 
     def start_over(self) -> None:
         super().start_over()
-        self.worker.post(self._drop_spare)
+        self.worker.post(self._drop_fallback)
 
-    def _drop_spare(self) -> None:
-        spare, self._spare = self._spare, None
-        if spare is not None:
-            spare.close()
+    def _drop_fallback(self) -> None:
+        fallback, self._fallback = self._fallback, None
+        if fallback is not None:
+            fallback.close()

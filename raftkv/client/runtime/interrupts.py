@@ -11,7 +11,7 @@ and its block (CPython issue 148874). Therefore:
 3. Cleanup never waits, and is idempotent. It stands at the end of the `try` block and again in `except BaseException`.
 4. An interrupted I/O step is not resumed. The next one discards the connection without waiting for any of its locks,
    and sends the pending calls again.
-5. An interrupt that calls the client can't wait for the I/O step that it has suspended. It uses a spare connection.
+5. An interrupt that calls the client can't wait for the I/O step that it has suspended. It uses a fallback connection.
 6. An event loop gets a callback twice if others depend on it, since an interrupt may end one before its first line.
 
 The locks of `concurrent.futures` are beyond this rule: pipeline/futures.py replaces a thread that is stuck at one.
@@ -57,10 +57,10 @@ class IoState:
     _last_bug: BaseException | None = None
 
     def is_blocked_by_caller(self, own_threads: set[int]) -> bool:
-        """Whether a caller's thread is suspended in an I/O step, so that a spare connection would help.
+        """Whether a caller's thread is suspended in an I/O step, so that a fallback connection would help.
 
-        The client's own threads do not count. They run no signal handlers, so if they are late, a spare connection only
-        adds load.
+        The client's own threads do not count. They run no signal handlers, so if they are late, a fallback connection
+        only adds load.
         """
         return self.is_suspended and self.holder not in own_threads and not self.owners <= own_threads
 

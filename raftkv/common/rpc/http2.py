@@ -591,9 +591,9 @@ class Http2[S: Http2Stream]:
                 raise ProtocolError("the id of a new stream is not higher than the last one")
             return  # trailers of a call that has ended
         self.last_id = id
-        spare = self._max_streams - len(self._long) - self._max_short
-        if 2 * spare > self._max_short:  # many long streams have ended since `keep_open` raised the limit
-            self._max_streams -= spare
+        excess = self._max_streams - len(self._long) - self._max_short
+        if 2 * excess > self._max_short:  # many long streams have ended since `keep_open` raised the limit
+            self._max_streams -= excess
             self._acknowledge(frames.settings(self._stream_limit()))
         if self.is_leaving or len(self.streams) >= self._max_streams:
             self._acknowledge(frames.reset(id, frames.REFUSED_STREAM))

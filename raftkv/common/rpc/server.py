@@ -25,7 +25,7 @@ from raftkv.common.rpc.sockets.accounts import Account
 from raftkv.common.rpc.sockets.connecting import close_after_fork
 from raftkv.common.rpc.sockets.listening import BoundSocket, ServerSockets, show_host
 from raftkv.common.rpc.sockets.ports import Audience
-from raftkv.common.rpc.sockets.spare_files import SpareFiles
+from raftkv.common.rpc.sockets.reserved_files import ReservedFiles
 from raftkv.common.rpc.tls.server import ServerTls
 from raftkv.common.system import timed_waits
 from raftkv.common.system.sockets import OUT_OF_FILES, limit_unsent, tune
@@ -114,7 +114,7 @@ class RpcServer:
         called an unknown method."""
         self._pages: RpcMethod | None = None
         """Handles the requests of HTTP/2 that are not gRPC."""
-        self._spare_files = SpareFiles()
+        self._reserved_files = ReservedFiles()
         self.refused = {"connections": 0, "connections_per_address": 0, "open_files": 0}
         """How often each limit has kept a client out. A count may be slightly too low, since it has no lock."""
         self._checked_at = 0.0
@@ -141,7 +141,7 @@ class RpcServer:
     def start(self) -> None:
         """Serve calls from now on."""
         self._is_pausing = False
-        self._spare_files.reserve()
+        self._reserved_files.reserve()
         if self.tls is not None:
             self.tls.start()
         for loop in self._loops:
@@ -189,7 +189,7 @@ class RpcServer:
             loop.stop()
         for connection in self._connections:  # those that their loops have not closed in time
             connection.close()
-        self._spare_files.release()
+        self._reserved_files.release()
 
     def _await_end(self, seconds: float, is_done: Callable[[], bool]) -> None:
         with self._ended:
@@ -262,7 +262,7 @@ class RpcServer:
                     self._free_files(now)
                 return
             close_after_fork(connected)
-            if self._spare_files.are_released and not self._spare_files.reserve():
+            if self._reserved_files.are_released and not self._reserved_files.reserve():
                 self._close_idle_connections(_ENDED_AT_ONCE, now - _HANDSHAKE_S, self._connections)
             host, number = ("unix", connected.fileno()) if listening.path else (show_host(place), place[1])
             origin = self.account_of(host)
@@ -290,7 +290,7 @@ class RpcServer:
     def _free_files(self, now: float) -> None:
         self.refused["open_files"] += 1
         if all(connection.has_calls for connection in [*self._connections]):
-            self._spare_files.release()
+            self._reserved_files.release()
         # Keep the connections that were active within the last tick: they may be about to begin a call.
         self._close_idle_connections(_ENDED_AT_ONCE, now - _TICK_S, self._connections)
         self._pause()
@@ -315,7 +315,7 @@ class RpcServer:
             # On a node with little memory, keep the kernel from buffering megabytes for a client that does not read.
             # The responses then wait in the node, which counts them.
             limit_unsent(connection.socket, self.limits.limiter.window)
-        if self._spare_files.are_released:
+        if self._reserved_files.are_released:
             return self._refuse(connection, "open_files", _NO_FILES)
         if len(origin.connections) <= self._per_address.ceiling:
             return ""

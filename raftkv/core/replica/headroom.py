@@ -102,7 +102,7 @@ class Headroom:
         return self._machine.total_bytes + self.long_key_bytes
 
     @property
-    def spare_memory(self) -> float:
+    def free_memory(self) -> float:
         """How many more bytes of keys and history fit into memory. Safe from any thread."""
         return self.peak_budget - self.state_size
 

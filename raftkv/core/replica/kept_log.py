@@ -50,10 +50,10 @@ class KeptLog:
         """Return the first entry to keep beside a new snapshot of this size, whose last entry is `saved_index`."""
         storage = self._storage
         most_bytes = _MOST_SNAPSHOTS * snapshot_bytes
-        spare_bytes = self._spare_bytes(snapshot_bytes)
-        kept_bytes = int(min(self._kept_bytes, spare_bytes))
-        most_kept = storage.tail(max(kept_bytes, int(min(most_bytes, spare_bytes))))
-        # The log may take more than `spare_bytes` only if that gives a follower all that it needs.
+        allowed_bytes = self._allowed_bytes(snapshot_bytes)
+        kept_bytes = int(min(self._kept_bytes, allowed_bytes))
+        most_kept = storage.tail(max(kept_bytes, int(min(most_bytes, allowed_bytes))))
+        # The log may take more than `allowed_bytes` only if that gives a follower all that it needs.
         free_bytes = self._headroom.disk_share + self._log_bytes() + storage.snapshot_bytes - snapshot_bytes
         fitting = storage.tail(int(min(most_bytes, self._headroom.log_capacity(free_bytes, storage.held_bytes))))
         needed = self._needed_from()
@@ -69,7 +69,7 @@ class KeptLog:
         first_index = storage.first_index()
         # A follower whose next entry is deleted already needs a newer snapshot anyway.
         needed = [storage.log_bytes(index) for index in self._needed_from() if index >= first_index]
-        kept_bytes = int(min(self._kept_bytes, self._spare_bytes(storage.snapshot_bytes)))
+        kept_bytes = int(min(self._kept_bytes, self._allowed_bytes(storage.snapshot_bytes)))
         freed = self._log_bytes() - max([kept_bytes, *needed])
         is_sent = any(
             progress.state is ProgressState.SNAPSHOT and progress.snapshot_index == saved_index
@@ -87,7 +87,7 @@ class KeptLog:
             needed.append(self._sent_index + 1)
         return needed
 
-    def _spare_bytes(self, snapshot_bytes: int) -> float:
+    def _allowed_bytes(self, snapshot_bytes: int) -> float:
         """How much of the log may be kept without need. On a small disk, the next snapshot needs the space more."""
         return max(self._headroom.disk_share - snapshot_bytes, 0.0) / 2
 

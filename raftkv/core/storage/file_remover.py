@@ -19,7 +19,7 @@ from raftkv.core.raft.types import Entry, payload_bytes
 from raftkv.core.storage.disk import Disk
 from raftkv.core.storage.snapshot_file import SnapshotFile
 
-_SPARE_BYTES: Final = 8 << 20
+_MARGIN_BYTES: Final = 8 << 20
 """The space that an append may need besides its payload: for frames, preallocation, a new segment and the metadata."""
 
 
@@ -90,7 +90,7 @@ class FileRemover:
         for path in self.paths:
             with suppress(OSError):  # `remove` may have deleted the file meanwhile
                 free, size = self._disk.space(os.path.dirname(path))
-                if not size or free >= payload_bytes(entries) + _SPARE_BYTES:  # some file systems report no sizes
+                if not size or free >= payload_bytes(entries) + _MARGIN_BYTES:  # some file systems report no sizes
                     return
                 self._disk.shorten(path, sys.maxsize)  # deleting it would free nothing while `remove` has it open
 

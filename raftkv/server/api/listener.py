@@ -140,7 +140,7 @@ class Listener:
             connections = min(connections, small.connections)
             if small.other_streams < others:
                 others, why_no_streams = small.other_streams, "the node's memory allows no more"
-            queue_limit = partial(_queue_limit, small, server.response_budget.spare_memory)
+            queue_limit = partial(_queue_limit, small, server.response_budget.free_memory)
             limiter = LargeRequestLimiter(
                 small.processed_bytes, small.window, queue_limit, lambda work: self.client_loop.submit(work)
             )
@@ -248,7 +248,7 @@ class Listener:
         return self.tls is not None and self.tls.needs_proof
 
     @property
-    def spare_connections(self) -> int:
+    def free_connections(self) -> int:
         """How many file descriptors for clients are not used by accepted connections."""
         return self._max_connections - self._rpc.connection_count
 
@@ -302,9 +302,9 @@ class Listener:
         return connection.is_member or (names_cluster and not self.needs_proof() and connection.port.is_for_members)
 
 
-def _queue_limit(limits: SmallNodeLimits, spare_memory: Callable[[], float]) -> int:
-    """A third of the spare memory: arriving and complete requests may each fill a queue, and others are admitted."""
-    return int(min(max(spare_memory() / 3, limits.min_queue_bytes), limits.max_queue_bytes))
+def _queue_limit(limits: SmallNodeLimits, free_memory: Callable[[], float]) -> int:
+    """A third of the free memory: arriving and complete requests may each fill a queue, and others are admitted."""
+    return int(min(max(free_memory() / 3, limits.min_queue_bytes), limits.max_queue_bytes))
 
 
 def _server_type(limits: ListenerLimits) -> Callable[..., rpc.RpcServer]:

@@ -206,8 +206,8 @@ class NodeRuntime:
             own_profile(config),
             lambda: self.listener.pending_handshakes(),
             lambda: self._sizer.limits.fitted,
-            # Spare memory counts only with the default limit: one that the operator has set may rely on swap space.
-            lambda: headroom.spare_memory if limits.default_state_bytes else math.inf,
+            # Free memory counts only with the default limit: one that the operator has set may rely on swap space.
+            lambda: headroom.free_memory if limits.default_state_bytes else math.inf,
             self._strangers,
         )
         self.listener: Listener = Listener(listening, sockets, pools, self.server, tls)

@@ -80,11 +80,11 @@ class Server:
         profile: Profile = DEFAULT_PROFILE,
         pending_handshakes: Callable[[], int] = lambda: 0,
         fitted: Callable[[], FittedLimits] = FittedLimits,
-        spare_memory: Callable[[], float] = lambda: math.inf,
+        free_memory: Callable[[], float] = lambda: math.inf,
         strangers: Strangers | None = None,
     ) -> None:
         """For `needs_proof` and `strangers` see `Callers`. `profile` is this member's profile. `fitted` returns the
-        limits that fit the members' machines, as far as this member knows them. For `spare_memory` see
+        limits that fit the members' machines, as far as this member knows them. For `free_memory` see
         `ResponseBudget`."""
         self.host = host
         self.limits = limits
@@ -113,7 +113,7 @@ class Server:
         self.proposer: Proposer = Proposer(host, self.link, timeout, limits.max_batch_bytes)
         self.sorter = Sorter(machine, self.read_locally)
         largest = min(limits.max_request_bytes, limits.max_batch_bytes - ENCODING_BYTES)
-        self.response_budget = budget = ResponseBudget(limits.max_unsent_bytes, limits.share_per_address, spare_memory)
+        self.response_budget = budget = ResponseBudget(limits.max_unsent_bytes, limits.share_per_address, free_memory)
         alarm = self._raise_nospace_alarm if limits.nospace_alarm else None
         self.kv = KV(
             self.proposer, self.sorter, run_in_background, limits.max_txn_ops, largest, budget.lacks_budget, alarm

@@ -85,7 +85,7 @@ _QUIET_SEARCH_S: Final = 3.0
 _CATCH_UP_S: Final = 1.0
 """How long a started node waits before it imports its remaining modules, so that the imports do not slow its
 catch-up."""
-_SPARE_DESCRIPTORS: Final = 8
+_RESERVED_DESCRIPTORS: Final = 8
 """The number of file descriptors that are reserved for the node's files, since connections may use up all others.
 Writing a vote takes two."""
 _FAILING: Final = threading.Lock()
@@ -175,7 +175,7 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
     signals = _StopSignals()
     try:
         raise_descriptor_limit()
-        OS_DISK.reserve_descriptors(_SPARE_DESCRIPTORS)
+        OS_DISK.reserve_descriptors(_RESERVED_DESCRIPTORS)
         members = members and _as_known(members, known, directory)
         start = Start(arguments.id, directory, found, members, given.values(), config, tls)
         start = replace(

@@ -166,7 +166,7 @@ def test_restarted_leader_gets_time_to_respond_before_a_relay_is_tried(members):
     assert cut_off_from_leader(members.search.members)
 
 
-def test_client_whose_own_thread_is_late_opens_no_spare_connection():
+def test_client_whose_own_thread_is_late_opens_no_fallback_connection():
     with FakeCluster() as cluster, Client(cluster.addresses, 30) as client:
         client.set("key", "value")
         driver, is_late, go_on = client._driver, threading.Event(), threading.Event()
@@ -174,6 +174,6 @@ def test_client_whose_own_thread_is_late_opens_no_spare_connection():
         assert is_late.wait(30)
         with timeout_of(client, 0.01), pytest.raises(NotApplied, match="overload"):
             client.get("key")
-        needs_spare = driver.io.is_blocked_by_caller(driver.worker.threads)
+        needs_fallback = driver.io.is_blocked_by_caller(driver.worker.threads)
         go_on.set()
-        assert not needs_spare
+        assert not needs_fallback

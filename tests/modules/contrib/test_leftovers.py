@@ -21,7 +21,7 @@ pytestmark = [slow_test, pytest.mark.timeout(900)]
 TIMES = 1000 if LONG else 30
 DAY = 86400
 _OF_A_PROGRAM = 15
-"""What the running programs may hold of any limit, such as connections and spare leases."""
+"""What the running programs may hold of any limit, such as connections and cached leases."""
 
 
 @pytest.fixture

@@ -30,10 +30,10 @@ class AddressLimit:
         self.refused = 0
         """The number of long calls that were refused."""
         self._has_users = has_users
-        spare = max(total - limit, 0) // 2
+        headroom = max(total - limit, 0) // 2
         self._lock = threading.Lock()  # guards the rest
-        self._reserve = UserReserve(limit, max(spare // _PARTS, 1))
-        self._ceiling = limit + min(_PARTS * self._reserve.per_user, spare)
+        self._reserve = UserReserve(limit, max(headroom // _PARTS, 1))
+        self._ceiling = limit + min(_PARTS * self._reserve.per_user, headroom)
         self._calls: dict[AnyCall, tuple[str, object]] = {}
         """Long call -> (the address and name of the call's user, the connection that the call occupies)."""
         self._counts: Counter[tuple[str, object]] = Counter()

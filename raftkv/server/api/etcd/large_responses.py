@@ -2,8 +2,8 @@
 
 One thread does this for all calls, a piece at a time: several busy threads would be no faster, and would keep the
 interpreter's lock from the heartbeats. Only the part of a response that is in memory at one time counts towards the
-`ResponseBudget`. While the response budget is short and its `spare_bytes` are used up, further responses wait. Waiting
-responses take little memory, since they only refer to their records.
+`ResponseBudget`. While the response budget is short and its `reserve_bytes` are used up, further responses wait.
+Waiting responses take little memory, since they only refer to their records.
 """
 
 import io
@@ -51,7 +51,7 @@ class LargeResponseSender:
         self._waiting: dict[_OutgoingResponse, None] = {}
         """The responses that wait for the budget, oldest first. A dict needs no lock, since each operation on it is
         atomic."""
-        self._on_spare: set[_OutgoingResponse] = set()
+        self._on_reserve: set[_OutgoingResponse] = set()
         """The responses that have begun while the budget was short."""
 
     def respond(self, call: Any, response: LargeResponse) -> None:
@@ -76,7 +76,7 @@ class LargeResponseSender:
 
     def tick(self) -> None:
         """Begin the waiting responses that fit now, since responses of another API may have released budget."""
-        if self._waiting or self._budget.is_spare_used_up:
+        if self._waiting or self._budget.is_reserve_used_up:
             self._run(self._admit)
 
     def _add(self, call: Any, response: LargeResponse, at_a_time: int, pieces: Iterator[bytes], write: Write) -> None:
@@ -87,22 +87,22 @@ class LargeResponseSender:
 
     def _admit(self) -> None:
         budget = self._budget
-        spare = budget.spare_bytes - sum([outgoing.size for outgoing in self._on_spare.copy()])
+        reserve = budget.reserve_bytes - sum([outgoing.size for outgoing in self._on_reserve.copy()])
         for outgoing in [*self._waiting]:
             if budget.is_short_for(outgoing.account):
-                if outgoing.size > spare:
+                if outgoing.size > reserve:
                     continue
-                spare -= outgoing.size
-                self._on_spare.add(outgoing)
+                reserve -= outgoing.size
+                self._on_reserve.add(outgoing)
             self._waiting.pop(outgoing, None)
             budget.charge(outgoing.size, account=outgoing.account)
             outgoing.hold(budget)
             at_end(outgoing.call, partial(self._release, outgoing))
             outgoing.step()
-        budget.is_spare_used_up = bool(self._waiting)
+        budget.is_reserve_used_up = bool(self._waiting)
 
     def _release(self, outgoing: _OutgoingResponse) -> None:
-        self._on_spare.discard(outgoing)
+        self._on_reserve.discard(outgoing)
         self.tick()
 
 

@@ -77,7 +77,7 @@ follower needs the reply only for its flow control (services/requests/forwarding
 second thread in the follower while the first one applies the write. With a few callers, these wake-ups cost the members
 a tenth of their processor time."""
 _MEMORY_PER_BYTE: Final = 16
-"""The spare memory that each byte of a large response to a read needs. Encoding briefly takes several times the
+"""The free memory that each byte of a large response to a read needs. Encoding briefly takes several times the
 response's size, and several clients may read at once."""
 _ONE_FIELD: Final = (
     "a request has exactly one of the fields batch, get, keys, call, read_index, keep_alive and time_to_live"

@@ -70,7 +70,7 @@ class Relays:
         """End the relays to a former leader, which would not end them if it is paused or partitioned, and those that
         exceed the file descriptors. Called several times a second."""
         leader = self._server.host.status().leader_id
-        capacity = self._listener.spare_connections
+        capacity = self._listener.free_connections
         now = time.monotonic()
         for position, relay in enumerate([*self._open]):
             if relay.leader == leader:
@@ -96,7 +96,7 @@ class Relays:
             return serve_here(call)
         if not host.state.auth.enabled:
             self._server.callers.refuse_stranger(call)
-        if len(self._open) >= self._listener.spare_connections:
+        if len(self._open) >= self._listener.free_connections:
             raise no_effect(StatusCode.RESOURCE_EXHAUSTED, TOO_MANY_CLIENTS, "try again later")
         return _OutgoingRelay(self._server, self._listener, call, serve_here, leader, addresses, self._open)
 

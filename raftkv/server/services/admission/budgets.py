@@ -90,16 +90,16 @@ class ResponseHolder(Protocol):
 class ResponseBudget:
     """Limits the bytes of unsent responses. Safe from any thread."""
 
-    def __init__(self, limit: int, share: float = 1.0, spare_memory: Callable[[], float] = lambda: math.inf) -> None:
-        """`share` is the part of the budget for large responses that one address may use. `spare_memory` returns how
+    def __init__(self, limit: int, share: float = 1.0, free_memory: Callable[[], float] = lambda: math.inf) -> None:
+        """`share` is the part of the budget for large responses that one address may use. `free_memory` returns how
         many bytes of memory the stored data leaves free."""
-        self.spare_memory = spare_memory
+        self.free_memory = free_memory
         self._limit = limit
         self._half = limit // 2
         self._share = int(self._half * share)
-        self.spare_bytes = limit // 8
-        self.is_spare_used_up = False
-        """Whether responses of etcd's API wait because the extra budget `spare_bytes` is used up. `LargeResponseSender`
+        self.reserve_bytes = limit // 8
+        self.is_reserve_used_up = False
+        """Whether responses of etcd's API wait because the `reserve_bytes` are used up. `LargeResponseSender`
         sets this flag."""
         self._used = [0, 0]
         """The bytes used by small responses, and by large ones."""
@@ -119,7 +119,7 @@ class ResponseBudget:
 
     def lacks_budget(self, is_sent_whole: bool) -> bool:
         """Whether a further large response could not be sent now."""
-        return self.is_short and (is_sent_whole or self.is_spare_used_up)
+        return self.is_short and (is_sent_whole or self.is_reserve_used_up)
 
     def is_short_for(self, account: Account) -> bool:
         """Whether only small responses fit the budget for clients at this address, because the budget is short or they
@@ -129,7 +129,7 @@ class ResponseBudget:
     @property
     def largest_response(self) -> float:
         """The size of the largest response that this member can hold in memory as a whole."""
-        return max(self._limit, self.spare_memory())
+        return max(self._limit, self.free_memory())
 
     def refusal_of(self, size: int) -> RpcError | None:
         """The error for a response that would exhaust the memory by itself; None if it fits."""

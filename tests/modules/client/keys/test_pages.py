@@ -20,7 +20,7 @@ IN_VIEW = {key.decode().removeprefix("pages/"): value for key, value in PAGES.it
 
 @pytest.fixture
 def address(tmp_path, monkeypatch):
-    monkeypatch.setattr(Headroom, "spare_memory", 0)
+    monkeypatch.setattr(Headroom, "free_memory", 0)
     members = Members(tmp_path, 1, replace(QUICK, max_unsent_bytes=MIB))
     members.start()
     yield members.addresses[1]

@@ -88,10 +88,10 @@ def test_idle_renewer_ends_with_its_last_lease(resting):
     assert wait_until(lambda: not client._renewer._is_running, "the renewer has ended")
 
 
-def test_idle_renewer_revokes_a_spare_lease(resting, monkeypatch):
+def test_idle_renewer_revokes_a_cached_lease(resting, monkeypatch):
     (client, _), now = resting, leases.now
     with mock.patch.object(client._store, "revoke", wraps=client._store.revoke) as revoke:
-        with client.lock("spare", ttl=HOUR):
+        with client.lock("cached", ttl=HOUR):
             pass
         wait_until(lambda: not client._renewer.has_changed and client._store.background.thread.checks, "it rests")
         monkeypatch.setattr(leases, "now", lambda: now() + 10)

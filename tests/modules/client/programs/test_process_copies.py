@@ -82,7 +82,7 @@ def test_each_copy_has_its_own_writes_and_ids(addresses):
 
 @pytest.mark.parametrize("action", ["acquire", "wait", "close"])
 @slow_test
-def test_copy_leaves_a_spare_lease_to_the_original(addresses, action):
+def test_copy_leaves_a_cached_lease_to_the_original(addresses, action):
     program = f"""
         lock = client.lock(name, ttl=60)
 
@@ -91,18 +91,18 @@ def test_copy_leaves_a_spare_lease_to_the_original(addresses, action):
             client.close()
 
         def wait():
-            leases._SPARE_S = 0
+            leases._CACHED_S = 0
             client._renewer.has_changed = True
-            until(lambda: not any(client._renewer._spares.values()) and not client._renewer.revocations())
+            until(lambda: not any(client._renewer._cached.values()) and not client._renewer.revocations())
 
         close = client.close
-        leases._SPARE_S, leases._CLOSE_S = 15, 30
+        leases._CACHED_S, leases._CLOSE_S = 15, 30
         with lock:
-            spare = client.entry(client.keys(name)[0]).lease
+            cached = client.entry(client.keys(name)[0]).lease
         finish = copy({action})
         with lock:
             finish()
-            assert [client.entry(key).lease for key in client.keys(name)] == [spare]
+            assert [client.entry(key).lease for key in client.keys(name)] == [cached]
         client.close()
     """
     run(addresses, SETUP, PATCHES["gevent"], IMPORT, COPYING, program)

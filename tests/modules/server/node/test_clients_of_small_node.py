@@ -61,7 +61,7 @@ def transport():
 def node(tmp_path, monkeypatch, transport):
     for module in ("node", "startup"):
         monkeypatch.setattr(f"raftkv.server.node.{module}.memory_limit", lambda: 256 * MIB)
-    monkeypatch.setattr(Headroom, "spare_memory", 0)
+    monkeypatch.setattr(Headroom, "free_memory", 0)
     with closing(Members(tmp_path, 1, replace(QUICK, transport=transport))) as members, ExitStack() as stack:
         members.start()
         wait_until(lambda: members.nodes[1].host.etcd_api_enabled, "the node serves")

@@ -126,7 +126,7 @@ def test_a_lowered_limit_is_logged_once_unless_it_changes_a_lot(caplog):
 
 def test_a_node_with_little_memory_returns_many_values_in_several_responses(tmp_path, monkeypatch):
     monkeypatch.setattr("raftkv.server.node.node.memory_limit", lambda: 256 * MIB)
-    monkeypatch.setattr(Headroom, "spare_memory", 0)
+    monkeypatch.setattr(Headroom, "free_memory", 0)
     values = {f"key-{n}": bytes([n]) * 300_000 for n in range(12)}
     with RaftNode(1, free_addresses(1), tmp_path) as node:
         client = node.client(30)

@@ -17,7 +17,7 @@ from tests.support.processes import wait_until
 @pytest.fixture
 def name(monkeypatch):
     monkeypatch.setattr(leases, "_CLOSE_S", 30.0)
-    monkeypatch.setattr(leases, "_SPARE_S", 600.0)
+    monkeypatch.setattr(leases, "_CACHED_S", 600.0)
     return uuid4().hex
 
 

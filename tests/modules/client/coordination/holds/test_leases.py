@@ -300,7 +300,7 @@ async def test_lease_without_keys_is_kept_for_the_next_lock_unless_it_was_lost(c
 
 
 @pytest.mark.parametrize("use", ["reuse", "timer", "close"])
-async def test_spare_lease_of_a_former_connection_is_neither_reused_nor_revoked(clock, store, use):
+async def test_cached_lease_of_a_former_connection_is_neither_reused_nor_revoked(clock, store, use):
     renewer = LeaseRenewer(store)
     (await AsyncLease(renewer, 10).grant()).retire(has_keys=False)
     store.connection = object()
@@ -314,7 +314,7 @@ async def test_spare_lease_of_a_former_connection_is_neither_reused_nor_revoked(
     assert store.revoked == []
 
 
-async def test_revocation_of_a_spare_lease_is_not_repeated_on_another_connection(clock, store):
+async def test_revocation_of_a_cached_lease_is_not_repeated_on_another_connection(clock, store):
     async def lose_connection(lease, is_void):
         attempts.append(is_void())
         store.connection = object()

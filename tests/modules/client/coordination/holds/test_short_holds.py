@@ -39,7 +39,7 @@ def alive(monkeypatch):
 
     made, initialize = [], Ticket.__init__
     monkeypatch.setattr(Ticket, "__init__", note)
-    monkeypatch.setattr(leases, "_SPARE_S", 0.5)  # the renewer keeps its timers until it has no lease
+    monkeypatch.setattr(leases, "_CACHED_S", 0.5)  # the renewer keeps its timers until it has no lease
     gc.disable()
     yield alive
     gc.enable()
@@ -114,7 +114,7 @@ def test_contended_lock_costs_one_write_to_acquire_and_one_to_release(addresses,
         return apply(code, *arguments)
 
     with Client(addresses) as other, ThreadPoolExecutor() as threads:
-        use_semaphore(other, f"{name}-first")  # which leaves a spare lease
+        use_semaphore(other, f"{name}-first")  # which leaves a cached lease
         codes, apply = [], other._store.apply
         monkeypatch.setattr(other._store, "apply", note)
         with client.lock(name):

@@ -399,7 +399,7 @@ def test_first_value_may_exceed_the_size_of_a_response(monkeypatch: pytest.Monke
         client.end()
 
 
-def test_small_machine_with_spare_memory_returns_all_values_in_one_response() -> None:
+def test_small_machine_with_free_memory_returns_all_values_in_one_response() -> None:
     with fake_node(replace(LARGE_BUDGET, max_read_bytes=4)) as node:
         client = Client(node)
         client.set(1, b"a", b"v" * 10)

@@ -1,5 +1,5 @@
-"""Spare file descriptors, with which a server that has run out of them can still accept a client, and tell it why it is
-refused."""
+"""Reserved file descriptors, with which a server that has run out of them can still accept a client, and tell it why
+it is refused."""
 
 import os
 import threading
@@ -8,7 +8,7 @@ from typing import Final
 _COUNT: Final = 4
 
 
-class SpareFiles:
+class ReservedFiles:
     """A few open files that are closed when their descriptors are needed. Safe from any thread."""
 
     def __init__(self) -> None:
@@ -17,7 +17,7 @@ class SpareFiles:
         self.are_released = False
 
     def reserve(self) -> bool:
-        """Open all spare files, or none. Returns whether they are open."""
+        """Open all the files, or none. Returns whether they are open."""
         with self._lock:
             try:
                 while len(self._descriptors) < _COUNT:
