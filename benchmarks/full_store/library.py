@@ -200,6 +200,7 @@ _SMALL: Final[dict[str, Call]] = {
     "Queue.job": lambda shop: shop.backlog.job("00000000"),
     "Queue.wait": lambda shop: shop.backlog.wait(shop.failed_job()),
     "Queue.pause, Queue.resume": lambda shop: (shop.backlog.pause(), shop.backlog.resume()),
+    "Queue.set_limits": lambda shop: (shop.backlog.set_limits(running=4, per_second=50), shop.backlog.set_limits()),
     "Queue.count": lambda shop: shop.backlog.count(),
     "Queue.stats": lambda shop: shop.backlog.stats(),
     "Queue.retry": lambda shop: shop.backlog.retry(shop.failed_job()),

@@ -343,18 +343,20 @@ class ClientRequest(_message.Message):
     def __init__(self, id: _Optional[int] = ..., batch: _Optional[bytes] = ..., get: _Optional[_Iterable[bytes]] = ..., keys: _Optional[bytes] = ..., read_index: _Optional[bool] = ..., keep_alive: _Optional[int] = ..., time_to_live: _Optional[int] = ..., statuses_only: _Optional[bool] = ..., auth_revision: _Optional[int] = ..., is_anonymous: _Optional[bool] = ..., sender: _Optional[int] = ..., call: _Optional[str] = ..., message: _Optional[bytes] = ..., read: _Optional[_Union[Read, str]] = ..., guards: _Optional[bytes] = ..., deadlines: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class WaitRequest(_message.Message):
-    __slots__ = ("token", "name", "lease", "is_shared", "ended")
+    __slots__ = ("token", "name", "lease", "is_shared", "ended", "is_prefix")
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     LEASE_FIELD_NUMBER: _ClassVar[int]
     IS_SHARED_FIELD_NUMBER: _ClassVar[int]
     ENDED_FIELD_NUMBER: _ClassVar[int]
+    IS_PREFIX_FIELD_NUMBER: _ClassVar[int]
     token: int
     name: bytes
     lease: int
     is_shared: bool
     ended: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, token: _Optional[int] = ..., name: _Optional[bytes] = ..., lease: _Optional[int] = ..., is_shared: _Optional[bool] = ..., ended: _Optional[_Iterable[int]] = ...) -> None: ...
+    is_prefix: bool
+    def __init__(self, token: _Optional[int] = ..., name: _Optional[bytes] = ..., lease: _Optional[int] = ..., is_shared: _Optional[bool] = ..., ended: _Optional[_Iterable[int]] = ..., is_prefix: _Optional[bool] = ...) -> None: ...
 
 class WaitResponse(_message.Message):
     __slots__ = ("revision", "min_lease_ttl")

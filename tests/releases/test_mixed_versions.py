@@ -246,3 +246,14 @@ def test_block_that_began_before_the_last_upgrade_is_guarded_by_the_cluster_afte
             other.delete(lock.compare().key)
             client.set("guarded", "lost")
         assert client.get("guarded") == b"held"
+
+
+@pytest.mark.parametrize("leader", [NEW])
+def test_limits_and_groups_by_prefix_are_refused_until_all_members_have_them(client, leader):
+    with pytest.raises(Error, match="upgrade it"):
+        client.queue("limited").set_limits(running=1)
+    group = client.queue_group(prefix="hooks/")
+    with pytest.raises(Error, match="upgrade it"):
+        group.take(0)
+    with pytest.raises(Error, match="upgrade it"):
+        group.work(print)

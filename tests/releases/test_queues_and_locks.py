@@ -1,5 +1,6 @@
 """Queues, locks and times to live go on: from the data of 1.0.0, and through an upgrade from the last release."""
 
+import os
 import sys
 
 import pytest
@@ -52,3 +53,26 @@ def test_workers_of_both_releases_share_everything_during_a_rolling_upgrade(tmp_
             wait_until(lambda node=node: has_caught_up(cluster, node), f"{node} has caught up", 60)
         workers.wait_for_progress()
         workers.stop_and_check()
+
+
+LIMITED_WORKER = """
+import sys, time, raftkv
+with raftkv.Client(sys.argv[1]) as client:
+    queue = client.queue("q")
+    began = time.monotonic()
+    for _ in range(4):
+        with queue.take(30):
+            assert queue.take(0) is None
+    print(raftkv.__version__, time.monotonic() - began > 0.99)
+"""
+
+
+def test_worker_of_the_last_release_obeys_the_limits(tmp_path):
+    environment = {**os.environ, "PYTHONPATH": str(program_of(LAST_RELEASE, tmp_path / "released").parent)}
+    with Cluster(tmp_path / "cluster", 1, is_forked=True) as cluster:
+        cluster.start()
+        with cluster.client(60) as client:
+            client.transaction(then=[client.queue("q").putting(number) for number in range(5)])
+            client.queue("q").set_limits(running=1, per_second=2)
+        done = run([sys.executable, "-c", LIMITED_WORKER, *cluster.addresses], tmp_path, 120, env=environment)
+    assert (done.stderr, done.stdout) == ("", "2.0.0 True\n")

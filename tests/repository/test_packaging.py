@@ -285,6 +285,7 @@ def test_type_checker_of_a_user_sees_the_types(environment: Environment, tmp_pat
     program = "from raftkv import Client\nclient = Client(['h:1'])\nreveal_type(client.get('k'))\nclient.get(5)\n"
     program += "with client.queue('q').take(), client.queue_group(['q']).take():\n"
     program += "    reveal_type(client.queue('q').take(timeout=1))\n"
+    program += "reveal_type(client.queue_group(prefix='q/', codec='text').take())\n"
     (tmp_path / "program.py").write_text(program)
     python = str(environment.programs / "python")
     words = [sys.executable, "-m", "mypy", "--strict", "--python-executable", python, "program.py"]
@@ -292,6 +293,7 @@ def test_type_checker_of_a_user_sees_the_types(environment: Environment, tmp_pat
     assert 'Revealed type is "bytes | None"' in done.stdout, done.stdout
     assert 'program.py:4: error: No overload variant of "get"' in done.stdout
     assert 'Job[Any] | None"' in done.stdout
+    assert 'Job[str]"' in done.stdout
     assert "Found 1 error" in done.stdout
 
 

@@ -40,7 +40,7 @@ class Workplace(Machine):
         self.enter(EntryKind.SETTINGS, encode_version(version))
 
     def do(self, code, *arguments, **numbers):
-        if code in (Code.LOCK, Code.LOCK_SHARED, Code.TAKE_JOB, Code.TAKE_ANY_JOB):
+        if code in (Code.LOCK, Code.LOCK_SHARED, Code.TAKE_JOB, Code.TAKE_ANY_JOB, Code.TAKE_JOB_BY_PREFIX):
             numbers.setdefault("ttl", 0 if numbers["lease"] in self.leases else 10)
         [result] = self.run(operation(code, *arguments, **numbers))
         return result

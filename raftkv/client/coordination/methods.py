@@ -27,7 +27,7 @@ from raftkv.client.coordination.holds.locks import AsyncLock, Lock, plain_lock
 from raftkv.client.coordination.holds.once import Once
 from raftkv.client.coordination.holds.semaphores import AsyncSemaphore, Semaphore, shared_lock
 from raftkv.client.coordination.holds.tickets import Stop
-from raftkv.client.coordination.queues.consumers import AsyncQueueGroup, QueueGroup, checked_names
+from raftkv.client.coordination.queues.consumers import AsyncQueueGroup, QueueGroup, group_selector
 from raftkv.client.coordination.queues.jobs import Jobs
 from raftkv.client.coordination.queues.queue import AsyncQueue, Queue, QueueStats, stats_of
 from raftkv.client.coordination.schedules.cron import CronSchedule
@@ -166,22 +166,64 @@ class CoordinationMethods(BaseClient):
         attempts = None if max_attempts is None else checked_number("max_attempts", max_attempts)
         return Queue(self._portal, AsyncQueue(self._renewer, checked_name(name), codec, checked_ttl(ttl), attempts))
 
+    @overload
     def queue_group(
         self,
-        names: Iterable[str | bytes],
+        names: Iterable[str | bytes] | None = None,
+        codec: Literal["json"] = "json",
+        ttl: Seconds = TTL_S,
+        max_attempts: int | None = None,
+        *,
+        prefix: str | bytes | None = None,
+        ordered: bool = False,
+    ) -> QueueGroup[Any]: ...
+
+    @overload
+    def queue_group(
+        self,
+        names: Iterable[str | bytes] | None = None,
+        codec: Literal["text"] = ...,
+        ttl: Seconds = TTL_S,
+        max_attempts: int | None = None,
+        *,
+        prefix: str | bytes | None = None,
+        ordered: bool = False,
+    ) -> QueueGroup[str]: ...
+
+    @overload
+    def queue_group[V](
+        self,
+        names: Iterable[str | bytes] | None = None,
+        codec: Functions[V] = ...,
+        ttl: Seconds = TTL_S,
+        max_attempts: int | None = None,
+        *,
+        prefix: str | bytes | None = None,
+        ordered: bool = False,
+    ) -> QueueGroup[V]: ...
+
+    def queue_group(
+        self,
+        names: Iterable[str | bytes] | None = None,
         codec: Choice = "json",
         ttl: Seconds = TTL_S,
         max_attempts: int | None = None,
         *,
+        prefix: str | bytes | None = None,
         ordered: bool = False,
     ) -> QueueGroup[Any]:
-        """Return a group of queues with a common `take`, which returns a job with the highest priority and serves the
-        queues in round-robin order. With `ordered`, it takes from the first queue that has a waiting job. The other
-        arguments are those of `queue`. A group has at most 1,000 queues."""
+        """Return a group of queues with a common `take` and `work`. The other arguments are those of `queue`.
+
+        With up to 1,000 `names`, `take` returns a job with the highest priority, and serves the queues in round-robin
+        order. With `ordered`, it takes from the first queue that has a waiting job.
+
+        With `prefix` instead, the group has all queues whose names begin with it, including those that appear later.
+        They take turns, so a priority counts only within its queue. The user needs the rights to the whole prefix.
+        """
         attempts = None if max_attempts is None else checked_number("max_attempts", max_attempts)
+        selector = group_selector(names, prefix, ordered)
         return QueueGroup(
-            self._portal,
-            AsyncQueueGroup(Jobs(self._renewer, checked_names(names), codec, checked_ttl(ttl), attempts, ordered)),
+            self._portal, AsyncQueueGroup(Jobs(self._renewer, selector, codec, checked_ttl(ttl), attempts))
         )
 
     def queues(self) -> dict[bytes, QueueStats]:
@@ -437,20 +479,63 @@ class AsyncCoordinationMethods(BaseClient):
         attempts = None if max_attempts is None else checked_number("max_attempts", max_attempts)
         return AsyncQueue(self._renewer, checked_name(name), codec, checked_ttl(ttl), attempts)
 
+    @overload
     def queue_group(
         self,
-        names: Iterable[str | bytes],
+        names: Iterable[str | bytes] | None = None,
+        codec: Literal["json"] = "json",
+        ttl: Seconds = TTL_S,
+        max_attempts: int | None = None,
+        *,
+        prefix: str | bytes | None = None,
+        ordered: bool = False,
+    ) -> AsyncQueueGroup[Any]: ...
+
+    @overload
+    def queue_group(
+        self,
+        names: Iterable[str | bytes] | None = None,
+        codec: Literal["text"] = ...,
+        ttl: Seconds = TTL_S,
+        max_attempts: int | None = None,
+        *,
+        prefix: str | bytes | None = None,
+        ordered: bool = False,
+    ) -> AsyncQueueGroup[str]: ...
+
+    @overload
+    def queue_group[V](
+        self,
+        names: Iterable[str | bytes] | None = None,
+        codec: Functions[V] = ...,
+        ttl: Seconds = TTL_S,
+        max_attempts: int | None = None,
+        *,
+        prefix: str | bytes | None = None,
+        ordered: bool = False,
+    ) -> AsyncQueueGroup[V]: ...
+
+    def queue_group(
+        self,
+        names: Iterable[str | bytes] | None = None,
         codec: Choice = "json",
         ttl: Seconds = TTL_S,
         max_attempts: int | None = None,
         *,
+        prefix: str | bytes | None = None,
         ordered: bool = False,
     ) -> AsyncQueueGroup[Any]:
-        """Return a group of queues with a common `take`, which returns a job with the highest priority and serves the
-        queues in round-robin order. With `ordered`, it takes from the first queue that has a waiting job. The other
-        arguments are those of `queue`. A group has at most 1,000 queues."""
+        """Return a group of queues with a common `take` and `work`. The other arguments are those of `queue`.
+
+        With up to 1,000 `names`, `take` returns a job with the highest priority, and serves the queues in round-robin
+        order. With `ordered`, it takes from the first queue that has a waiting job.
+
+        With `prefix` instead, the group has all queues whose names begin with it, including those that appear later.
+        They take turns, so a priority counts only within its queue. The user needs the rights to the whole prefix.
+        """
         attempts = None if max_attempts is None else checked_number("max_attempts", max_attempts)
-        return AsyncQueueGroup(Jobs(self._renewer, checked_names(names), codec, checked_ttl(ttl), attempts, ordered))
+        selector = group_selector(names, prefix, ordered)
+        return AsyncQueueGroup(Jobs(self._renewer, selector, codec, checked_ttl(ttl), attempts))
 
     async def queues(self) -> dict[bytes, QueueStats]:
         """Return a mapping from each queue's name to its `Queue.stats()`. It includes the queues that have jobs or

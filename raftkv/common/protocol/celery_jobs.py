@@ -79,14 +79,19 @@ def is_message(value: bytes) -> bool:
     return b'"delivery_info"' in value[-_HEADER_BYTES:] or POINTER.fullmatch(value) is not None
 
 
+def application_prefixes(name: bytes) -> list[bytes]:
+    """The key prefixes that an application may have if this queue is one of its queues."""
+    return [name[: found.start()] for found in islice(re.finditer(_QUEUES, name), _MAX_PREFIXES)]
+
+
 def pieces_prefixes(name: bytes) -> list[bytes]:
     """The possible prefixes of the pieces of a queue's large messages; none unless its name looks like Celery's.
 
     There are several if `queues/` also occurs in the application's key prefix, or in its own name for the queue.
     """
     return [
-        b"%spieces/%s/" % (name[: found.start()], quote(name[found.end() :], safe="").encode())
-        for found in islice(re.finditer(_QUEUES, name), _MAX_PREFIXES)
+        b"%spieces/%s/" % (prefix, quote(name.removeprefix(prefix + _QUEUES), safe="").encode())
+        for prefix in application_prefixes(name)
     ]
 
 

@@ -65,6 +65,9 @@ class Code(IntEnum):
     PUT_ORDERED_JOB = 42
     PAUSE_QUEUE = 43
     START_JOB = 44
+    SET_QUEUE_LIMITS = 46
+    TAKE_JOB_BY_PREFIX = 47
+    RETURN_JOB_BY_PREFIX = 48
     FINISH_JOB = 50
 
 
@@ -157,6 +160,11 @@ OPERATIONS: Final[dict[int, Row]] = {
     Code.PAUSE_QUEUE: Row(
         "PAUSE-QUEUE", ops.PauseQueue, Returns.CONDITION, Needs.READ_WRITE, version=11, has_reserve=True
     ),
+    Code.SET_QUEUE_LIMITS: Row(
+        "SET-QUEUE-LIMITS", ops.SetQueueLimits, Returns.CONDITION, Needs.READ_WRITE, version=12, has_reserve=True
+    ),
+    Code.TAKE_JOB_BY_PREFIX: _of_worker("TAKE-JOB-BY-PREFIX", ops.TakeJobByPrefix, Returns.VALUE, version=12),
+    Code.RETURN_JOB_BY_PREFIX: _of_worker("RETURN-JOB-BY-PREFIX", ops.ReturnJobByPrefix, Returns.CONDITION, version=12),
     Code.ACK_JOB: _of_worker("ACK-JOB", ops.AckJob, Returns.CONDITION, version=8),
     Code.FINISH_JOB: _of_worker("FINISH-JOB", ops.FinishJob, Returns.CONDITION, version=12),
     Code.RETURN_JOB: _of_worker("RETURN-JOB", ops.ReturnJob, Returns.CONDITION, version=8),

@@ -23,6 +23,12 @@ either, and count only with a value of the right form:
   whichever write has moved or deleted the job. So clients need not know these keys.
 
 From version 12 on, a hold may have a `StartedMark` as its value (started_marks.py).
+
+That version also obeys two more keys under `<name>/.taken/.jobs/`:
+
+* `limits` holds the queue's `Limits`.
+* `rate` holds a `RateCount`. Each take from a queue with a rate writes it, with a time to live that ends once the count
+  no longer matters.
 """
 
 import re
@@ -42,11 +48,17 @@ FAILED_ORDER: Final = CONTROL + b"failed/"
 RESULT: Final = CONTROL + b"done/"
 """Followed by the id of a finished job, this holds its result (job_results.py). A later job with the same id hides the
 result, and the state machine deletes the result when that job is deleted."""
+LIMITS: Final = CONTROL + b"limits"
+RATE_COUNT: Final = CONTROL + b"rate"
 PAUSED: Final = b"paused 1"
 """The value of the key PAUSE."""
 MAX_ORDERING_KEY_BYTES: Final = 1024
 MAX_PRIORITY: Final = 255
 """The highest priority of a job. The lowest is the negative of this."""
+MAX_RUNNING: Final = 1_000_000
+MIN_PER_SECOND: Final = 1e-6
+MAX_PER_SECOND: Final = 1e6
+"""The bounds of a queue's `Limits`."""
 MAX_GROUP: Final = 1000
 """The largest number of queues that one request for a job may name."""
 MAX_LISTED_JOBS: Final = 1000
@@ -55,6 +67,8 @@ IN_QUEUES: Final = b"/."
 """All keys of queues contain this."""
 _HEAD: Final = struct.Struct("<Q?I")
 _ORDER_VALUE: Final = re.compile(rb"order ([0-9]{1,9}) (.+)", re.DOTALL)
+_LIMITS_VALUE: Final = re.compile(rb"limits ([0-9]{1,7}) ([0-9]{1,7}(?:\.[0-9]{1,24})?(?:e-0[0-9])?)")
+_RATE_COUNT_VALUE: Final = re.compile(rb"rate ([0-9]{1,20}) ([0-9]{1,20})")
 
 
 def split_key(key: bytes) -> tuple[bytes, bytes, bytes]:
@@ -107,6 +121,50 @@ class Order(NamedTuple):
 def decode_order(value: bytes) -> Order | None:
     found = _ORDER_VALUE.fullmatch(value)
     return Order(found[2], int(found[1])) if found else None
+
+
+class Limits(NamedTuple):
+    """The limits that the takes of all workers of a queue obey together. None stands for no limit."""
+
+    running: int | None = None
+    """The most jobs that workers may hold at once."""
+    per_second: float | None = None
+    """The most jobs that workers may take in a second, on average."""
+
+    def encode(self) -> bytes:
+        """Return the value of the key LIMITS. It is empty if there is no limit, and so no key."""
+        if self.running is None and self.per_second is None:
+            return b""
+        return b"limits %d %r" % (self.running or 0, float(self.per_second or 0))
+
+
+def decode_limits(value: bytes) -> Limits | None:
+    """Return None unless the value has at least one limit, and all are within their bounds."""
+    found = _LIMITS_VALUE.fullmatch(value)
+    if found is None:
+        return None
+    running = int(found[1])
+    per_second = float(found[2])
+    if running > MAX_RUNNING or per_second > MAX_PER_SECOND or 0 < per_second < MIN_PER_SECOND:
+        return None
+    return Limits(running or None, per_second or None) if running or per_second else None
+
+
+class RateCount(NamedTuple):
+    """How much of a queue's rate was used up just after its last take."""
+
+    time_ms: int
+    """The log time of that take."""
+    used: int
+    """In trillionths of a job."""
+
+    def encode(self) -> bytes:
+        return b"rate %d %d" % (self.time_ms, self.used)
+
+
+def decode_rate_count(value: bytes) -> RateCount | None:
+    found = _RATE_COUNT_VALUE.fullmatch(value)
+    return RateCount(int(found[1]), int(found[2])) if found else None
 
 
 class TakenJob(NamedTuple):

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from raftkv.common.protocol.key_ranges import prefix_range
 from raftkv.common.protocol.layout import Expected, Key, LeaseId, Number, Seconds, Tail, Value
 from raftkv.common.protocol.lock_keys import HOLDERS, QUEUE, bounds
-from raftkv.common.protocol.queue_keys import FAILED, JOBS, PAUSE, TAKEN, split_names
+from raftkv.common.protocol.queue_keys import FAILED, JOBS, LIMITS, PAUSE, TAKEN, split_names
 
 Ranges = list[tuple[bytes, bytes]]
 """The first key and the end of each range. The end is empty for a single key."""
@@ -221,6 +221,15 @@ class PauseQueue(NamedTuple):
         return [(self.name + PAUSE, b"")]
 
 
+class SetQueueLimits(NamedTuple):
+    name: Key
+    limits: Tail = b""
+    """From `Limits.encode`."""
+
+    def ranges(self) -> Ranges:
+        return [(self.name + LIMITS, b"")]
+
+
 class TakeAnyJob(NamedTuple):
     name: Key
     """The names of several queues (`join_names`)."""
@@ -235,6 +244,29 @@ class TakeAnyJob(NamedTuple):
     def ranges(self) -> Ranges:
         takes = [TakeJob(name, self.lease, max_attempts=self.max_attempts) for name in split_names(self.name)]
         return [keys for take in takes for keys in take.ranges()]
+
+
+class TakeJobByPrefix(NamedTuple):
+    prefix: Key
+    after: Value
+    """The name of the queue that has had the last turn. The job is from the next queue in sorted order that has one."""
+    lease: LeaseId
+    ttl: Seconds = 0
+    max_attempts: Number = 0
+    process: Tail = b""
+
+    def ranges(self) -> Ranges:
+        return [prefix_range(self.prefix)]
+
+
+class ReturnJobByPrefix(NamedTuple):
+    """Undoes a `TakeJobByPrefix` whose result the worker does not know."""
+
+    prefix: Key
+    lease: LeaseId
+
+    def ranges(self) -> Ranges:
+        return [prefix_range(self.prefix)]
 
 
 class AckJob(NamedTuple):

@@ -30,7 +30,7 @@ _GROUPED: Final = frozenset(
         *(Code.SET, Code.DELETE, Code.SET_IF_ABSENT, Code.COMPARE_AND_SET, Code.INCREMENT, Code.INCREMENT_EXISTING),
         *(Code.SET_WITH_TTL, Code.SET_IF_ABSENT_WITH_TTL, Code.INCREMENT_WITH_TTL, Code.COUNT_IN_WINDOW, Code.PUT_JOB),
         *(Code.PUT_JOB_WITH_OPTIONS, Code.TAKE_JOB, Code.TAKE_ANY_JOB, Code.ACK_JOB, Code.LOCK, Code.UNLOCK),
-        *(Code.PUT_ORDERED_JOB, Code.START_JOB, Code.FINISH_JOB),
+        *(Code.PUT_ORDERED_JOB, Code.START_JOB, Code.FINISH_JOB, Code.TAKE_JOB_BY_PREFIX),
     )
 )
 """The frequent operations, which may join a GROUP. Others may depend on their place in the log, as a session's id does.

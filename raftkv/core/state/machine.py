@@ -31,6 +31,7 @@ from raftkv.common.protocol.operations import (
 from raftkv.common.protocol.versions import (
     DEADLINES_VERSION,
     GUARDS_VERSION,
+    LIMITS_VERSION,
     ORDER_VERSION,
     QUEUES_VERSION,
     STATE_VERSION,
@@ -159,6 +160,8 @@ class StateMachine(Store):
             self.profiles = without_removed(self.profiles, entry.payload)
         self._drop_sessions()
         self.jobs.handed_out = 0
+        if self.jobs.turns:
+            self.jobs.turns = {}
         before = self.revision
         results = self._apply_operations(entry)
         if self.jobs.orphans:  # of jobs that have expired outside of an operation
@@ -270,6 +273,8 @@ class StateMachine(Store):
         self.cluster_version = max(self.cluster_version, version)
         if self.cluster_version >= ORDER_VERSION:
             self.jobs.enable_control_keys()
+        if self.cluster_version >= LIMITS_VERSION:
+            self.jobs.enable_limits()
         self.profiles, self.schemes = with_announced(self.profiles, self.schemes, payload)
         try:
             settings = decode_settings(payload)

@@ -75,6 +75,9 @@ EFFECTS: Final[dict[int, Callable[[Store, Any], Result]]] = {
     Code.TAKE_ANY_JOB: queues.take_any_job,
     Code.PUT_ORDERED_JOB: queues.put_ordered_job,
     Code.PAUSE_QUEUE: queues.pause_queue,
+    Code.SET_QUEUE_LIMITS: queues.set_queue_limits,
+    Code.TAKE_JOB_BY_PREFIX: queues.take_job_by_prefix,
+    Code.RETURN_JOB_BY_PREFIX: queues.return_job_by_prefix,
     Code.ACK_JOB: queues.ack_job,
     Code.FINISH_JOB: finish_job,
     Code.RETURN_JOB: queues.return_job,
@@ -85,6 +88,7 @@ EFFECTS: Final[dict[int, Callable[[Store, Any], Result]]] = {
 RECALLS: Final[dict[int, Callable[[Store, Any, int], bytes | None]]] = {
     Code.TAKE_JOB: queues.recall_job,
     Code.TAKE_ANY_JOB: queues.recall_job,
+    Code.TAKE_JOB_BY_PREFIX: queues.recall_job_by_prefix,
 }
 """For each operation that returns a value, the function that finds it again. It takes the store, the operation's
 arguments, and the revision of the stored result."""

@@ -14,7 +14,7 @@ from raftkv.common.protocol import errors
 from raftkv.common.protocol.lock_keys import SCHEDULE_RECORD, name_of
 from raftkv.common.protocol.operations import DONE, MAX_TTL_S, Code, Fields, Operation, Result, Status
 from raftkv.common.protocol.queue_keys import IN_QUEUES, PRIORITY, RESULT, TAKEN
-from raftkv.common.protocol.versions import DEADLINES_VERSION, ORDER_VERSION
+from raftkv.common.protocol.versions import DEADLINES_VERSION, LIMITS_VERSION, ORDER_VERSION
 from raftkv.compiling import mypyc_attr
 from raftkv.core.state.activity import Activity
 from raftkv.core.state.auth.auth import NO_AUTH
@@ -270,6 +270,8 @@ class Store:
         self.jobs = JobIndex(self.find, self.pause, self.process_of)
         if self.cluster_version >= ORDER_VERSION:
             self.jobs.enable_control_keys()
+        if self.cluster_version >= LIMITS_VERSION:
+            self.jobs.enable_limits()
         self.tickets = TicketIndex()
         self.schedules = ScheduleIndex()
         self.delays = DeadlineIndex()

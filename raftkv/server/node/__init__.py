@@ -32,6 +32,7 @@ These threads take the lock only to hand over a request or a result:
     directory         checks that the data directory is still at its path, and has all its files
     transfer          sends a snapshot: at most 2 at a time
     install           receives a snapshot
+    rates             wakes the workers of a queue when its rate allows the next job
     backup            sends backups, two at a time
 
 These threads never take the lock:

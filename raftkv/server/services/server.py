@@ -182,7 +182,7 @@ class Server:
             Part(self.kv.deletions.tick, stop=self.kv.deletions.end_period),
             Part(self.traffic.tick, stop=self.traffic.log.end_period),
             Part(self.locks.tick, lambda: bool(self.locks.retries)),
-            Part(self.waits.tick, lambda: self.waits.has_work),
+            Part(self.waits.tick, lambda: self.waits.has_work, stop=self.waits.timer.stop),
             Part(self.space.tick, stop=self.space.stop),
             Part(self.link.tick, lambda: self.link.has_work, stop=self.link.close),
             Part(self._token_exchange.tick, stop=self._token_exchange.cancel),
@@ -198,6 +198,7 @@ class Server:
         sorter = self.sorter
         retention = self.retention
         _repeat("leases", self.leases.lessor.check, lambda: ticker.sleep(CHECK_INTERVAL_S))
+        _repeat("rates", self.waits.offer_throttled, self.waits.timer.wait)
         _repeat("sorter", self.sort, lambda: ticker.sleep(0) if sorter.has_waiting else ticker.wait(sorter.has_work))
         _repeat(
             "history",

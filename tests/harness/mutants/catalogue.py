@@ -24,6 +24,7 @@ from tests.harness.mutants.failover import FAILOVER
 from tests.harness.mutants.founding import FOUNDING
 from tests.harness.mutants.incarnations import INCARNATIONS
 from tests.harness.mutants.installing import INSTALLING
+from tests.harness.mutants.limits import LIMITS
 from tests.harness.mutants.liveness import LIVENESS
 from tests.harness.mutants.membership import MEMBERSHIP
 from tests.harness.mutants.mutant import Mutant
@@ -67,6 +68,7 @@ MUTANTS: Final = (
     *SESSION,
     *FAILOVER,
     *EVERYDAY_DATA,
+    *LIMITS,
     *BATCHING,
     *OPERATIONS,
     *DEADLINES,

@@ -3,21 +3,36 @@
 from collections.abc import Callable, Iterable
 from typing import Any, overload
 
-from raftkv.client.arguments import Seconds, checked_name
+from raftkv.client.arguments import Seconds, as_bytes, checked_name
 from raftkv.client.coordination.holds.leases import OnLost
 from raftkv.client.coordination.holds.tickets import Stop, checked_stop
 from raftkv.client.coordination.queues.checked_job import CheckedJob
-from raftkv.client.coordination.queues.jobs import AsyncJob, Job, Jobs
+from raftkv.client.coordination.queues.jobs import AsyncJob, Job, Jobs, check_parts, checked_queue_name
+from raftkv.client.coordination.queues.selection import NamedQueues, QueuesByPrefix, QueueSelector
 from raftkv.client.coordination.queues.work_loop import WorkLoop
 from raftkv.client.errors import WrongType, WrongValue
 from raftkv.client.portal import Blocking
 from raftkv.common.protocol.queue_keys import MAX_GROUP
 
 
-def checked_names(names: Iterable[str | bytes]) -> list[bytes]:
+def group_selector(names: Iterable[str | bytes] | None, prefix: str | bytes | None, ordered: bool) -> QueueSelector:
+    """Check the arguments of `queue_group` that choose its queues."""
+    if names is not None and prefix is None:
+        return NamedQueues(_checked_names(names), ordered)
+    if names is not None or prefix is None:
+        raise WrongType("a group needs either a list of names or prefix=, but not both")
+    if ordered:
+        raise WrongValue("a group by prefix serves its queues in turn: for ordered=True, list their names")
+    if not (checked := as_bytes("prefix", prefix)):
+        raise WrongValue('the prefix of a group must not be empty: give the queues a common one, such as "jobs/"')
+    check_parts("a prefix", checked.rpartition(b"/")[0], b".jobs", b".taken")
+    return QueuesByPrefix(checked)
+
+
+def _checked_names(names: Iterable[str | bytes]) -> list[bytes]:
     if isinstance(names, str | bytes) or not isinstance(names, Iterable):
         raise WrongType(f"names must be a list, not {type(names).__name__}")
-    checked = [*dict.fromkeys(map(checked_name, names))]
+    checked = [*dict.fromkeys(checked_queue_name(checked_name(name)) for name in names)]
     if not 0 < len(checked) <= MAX_GROUP:
         raise WrongValue(f"a group must have 1 to {MAX_GROUP} queues, not {len(checked)}")
     return checked
@@ -72,7 +87,7 @@ class AsyncQueueGroup[V](AsyncConsumer[V]):
     """`QueueGroup` for the tasks of an event loop."""
 
     def __repr__(self) -> str:
-        return f"<AsyncQueueGroup {self._jobs.names!r}>"
+        return f"<AsyncQueueGroup {self._jobs.selector!r}>"
 
 
 class Consumer[A: AsyncConsumer[Any], V](Blocking[A]):

@@ -1,7 +1,7 @@
 """A worker's hold on one job: takes it, and acknowledges or returns it (holds/tickets.py)."""
 
 import math
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Protocol
@@ -12,6 +12,7 @@ from raftkv.client.coordination.holds.leases import LeaseRenewer, Undo
 from raftkv.client.coordination.holds.tickets import ReportLoss, Ticket, WaitQueue
 from raftkv.client.coordination.holds.waiting import POLL_S, Waiter
 from raftkv.client.coordination.queues.job_log import LOG, log_fields
+from raftkv.client.coordination.queues.selection import NamedQueues, QueueSelector
 from raftkv.client.discovery.search import Backoff
 from raftkv.client.errors import Error, NotApplied, OutcomeUnknown
 from raftkv.client.failures import REFUSALS
@@ -26,7 +27,6 @@ from raftkv.common.protocol.queue_keys import JOBS, TAKEN, TakenJob, decode_job
 from raftkv.common.rpc import StatusCode
 from raftkv.common.system.unpatched_clock import monotonic
 from raftkv.wire.etcd import rpc_pb2 as rpc
-from raftkv.wire.raft_pb2 import WaitRequest
 
 _LARGE_JOB_BYTES: Final = 64 << 10
 _NO_JOB: Final = TakenJob(b"", b"", 0, False)
@@ -43,10 +43,9 @@ class JobSource(Protocol):
 
     renewer: LeaseRenewer
     name: bytes
-    names: list[bytes]
+    selector: QueueSelector
     ttl: int
     max_attempts: int
-    turns: Iterator[int]
     seems_empty: bool
 
 
@@ -104,10 +103,7 @@ class JobTicket(Ticket):
     # ---- taking ------------------------------------------------------------------------------------------------------
 
     def _attaching(self, lease: int, ttl: int = 0, process: bytes = b"") -> tuple[Any, ...]:
-        jobs = self._jobs
-        if len(jobs.names) > 1:
-            return ops.TakeAnyJob(jobs.name, lease, ttl, jobs.max_attempts, next(jobs.turns), process)
-        return ops.TakeJob(jobs.name, lease, ttl, jobs.max_attempts, process)
+        return self._jobs.selector.take(lease, ttl, self._jobs.max_attempts, process)
 
     async def _take(self, waiter: Waiter, waits: bool) -> bool:
         while not self._jobs.seems_empty or await self._has_job(waiter, waits):
@@ -115,6 +111,7 @@ class JobTicket(Ticket):
                 waiter.time_left()  # raises after `stop` or `close`
                 await sleep(POLL_S)
             if self._accept(await self._request(waiter)):
+                self._jobs.selector.note_started(self._name)
                 return self.lease.is_alive
             if waiter.is_behind and not waits:
                 break
@@ -124,9 +121,8 @@ class JobTicket(Ticket):
         """Process the result of a take, and return whether it has got a job."""
         jobs = self._jobs
         job = decode_job(applied.value) if applied.value else _NO_JOB
-        if len(jobs.names) > 1 and applied.value:
-            self._name, _, id = job.id.partition(JOBS)
-            job = job._replace(id=id)
+        if applied.value:
+            self._name, job = jobs.selector.locate(job)
         if applied.is_done:
             self.job = job
             jobs.seems_empty = not job.has_more
@@ -145,10 +141,10 @@ class JobTicket(Ticket):
     async def _has_job(self, waiter: Waiter, waits: bool) -> bool:
         """Ask the leader whether there may be a job to take. With `waits`, wait until there may be one."""
         if not waits:
-            return bool((await waiter.ask(WaitRequest(name=self._jobs.name))).revision)
+            return bool((await waiter.ask(self._jobs.selector.wait_request())).revision)
         if self.isolation is not None:
             self.isolation.mark_idle()
-        await waiter.wait_at_leader(WaitRequest(name=self._jobs.name), self.lease)
+        await waiter.wait_at_leader(self._jobs.selector.wait_request(), self.lease)
         return True
 
     def _log_set_aside(self, job: TakenJob, reason: str | None = None) -> None:
@@ -196,6 +192,7 @@ class JobTicket(Ticket):
 
     def mark_started(self, before_return: Undo | None = None) -> None:
         """From now on, `close` returns the job and counts the attempt. It first makes the write `before_return`."""
+        self._jobs.selector.note_started(self._name)
         self._before_return = before_return
         self.hold.handle(Event.START)
 
@@ -316,8 +313,8 @@ class JobTicket(Ticket):
     def _undo(self, command: Command) -> Undo | None:
         match command:
             case Command.RETURN_UNTRIED:
-                names = self._jobs.names if self.job is _NO_JOB else [self._name]
-                return partial(_return_untried, self.store, self.lease.id, names)
+                selector = self._jobs.selector if self.job is _NO_JOB else NamedQueues([self._name])
+                return partial(_return_untried, self.store, self.lease.id, selector)
             case Command.RETURN_TRIED:  # the revocation does that
                 return self._before_return
             case Command.REPEAT_ACK:
@@ -325,10 +322,10 @@ class JobTicket(Ticket):
         return super()._undo(command)
 
 
-async def _return_untried(store: RemoteStore, lease: int, names: list[bytes]) -> None:
+async def _return_untried(store: RemoteStore, lease: int, selector: QueueSelector) -> None:
     """Return any job of these queues that the lease holds. If the lease simply ended, the job would lose an attempt."""
     # All at once: `close` has no time for one round trip for each queue.
-    await store.gather(store.apply(*encode_arguments(ops.ReturnJob(name, lease))) for name in names)
+    await store.gather(store.apply(*encode_arguments(operation)) for operation in selector.returns(lease))
 
 
 async def _ack_after_close(store: RemoteStore, ack: ops.AckJob, hold: Hold) -> None:

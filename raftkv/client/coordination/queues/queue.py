@@ -18,8 +18,10 @@ from raftkv.client.coordination.queues.consumers import AsyncConsumer, Consumer
 from raftkv.client.coordination.queues.failure_records import JobFailure, delete_records, read_record
 from raftkv.client.coordination.queues.forced_cancellation import set_aside
 from raftkv.client.coordination.queues.job_status import JobStatus, read_job
-from raftkv.client.coordination.queues.jobs import Jobs, check_parts, checked_delay
+from raftkv.client.coordination.queues.jobs import Jobs, check_parts, checked_delay, checked_queue_name
+from raftkv.client.coordination.queues.limits import checked_limits, write_limits
 from raftkv.client.coordination.queues.retrying import retry_all
+from raftkv.client.coordination.queues.selection import NamedQueues
 from raftkv.client.coordination.queues.waiting import JobWait
 from raftkv.client.errors import NOT_DONE, Error, WrongValue
 from raftkv.client.keys.codecs import Choice
@@ -98,7 +100,7 @@ class AsyncQueue[V](AsyncConsumer[V]):
     """`Queue` for the tasks of an event loop."""
 
     def __init__(self, renewer: LeaseRenewer, name: bytes, codec: Choice, ttl: int, max_attempts: int | None) -> None:
-        super().__init__(Jobs(renewer, [name], codec, ttl, max_attempts))
+        super().__init__(Jobs(renewer, NamedQueues([checked_queue_name(name)]), codec, ttl, max_attempts))
         self._store = renewer.store
 
     def __repr__(self) -> str:
@@ -203,6 +205,17 @@ class AsyncQueue[V](AsyncConsumer[V]):
     async def resume(self) -> bool:
         """End a pause. Waiting workers continue at once. Returns False if the queue is not paused."""
         return bool(await self._store.apply(*encode_arguments(ops.PauseQueue(self._jobs.name, 0))))
+
+    async def set_limits(self, *, running: int | None = None, per_second: float | None = None) -> None:
+        """Replace the queue's limits, which hold across all workers. Without arguments, this removes them.
+
+        Workers hold at most `running` jobs at once, including prefetched ones. They take at most `per_second` jobs in a
+        second on average, which may be a fraction. After a quiet time, one second's worth may begin at once. Each
+        attempt counts. A job beyond a limit stays in the queue, and occupies no worker.
+
+        Celery's queues refuse `running`, since its workers also hold the tasks that wait for a countdown.
+        """
+        await write_limits(self._store, self._jobs.name, checked_limits(running, per_second))
 
     async def cancel(self, id: str, *, force: bool = False) -> bool:
         """Remove a job that waits or is delayed. Returns False if there is none with this id, or a worker holds it.
@@ -390,7 +403,7 @@ class Queue[V](Consumer[AsyncQueue[V], V]):
         return _FailedJobs(self)
 
     # Generated from AsyncQueue by scripts/generate_blocking.py, up to the end of the class:
-    # count, stats, job, pause, resume, cancel, clear, retry, retry_all, failure
+    # count, stats, job, pause, resume, set_limits, cancel, clear, retry, retry_all, failure
 
     def count(self) -> int:
         """The number of jobs that are neither acknowledged nor set aside."""
@@ -415,6 +428,17 @@ class Queue[V](Consumer[AsyncQueue[V], V]):
     def resume(self) -> bool:
         """End a pause. Waiting workers continue at once. Returns False if the queue is not paused."""
         return self._portal.call(self._twin.resume())
+
+    def set_limits(self, *, running: int | None = None, per_second: float | None = None) -> None:
+        """Replace the queue's limits, which hold across all workers. Without arguments, this removes them.
+
+        Workers hold at most `running` jobs at once, including prefetched ones. They take at most `per_second` jobs in a
+        second on average, which may be a fraction. After a quiet time, one second's worth may begin at once. Each
+        attempt counts. A job beyond a limit stays in the queue, and occupies no worker.
+
+        Celery's queues refuse `running`, since its workers also hold the tasks that wait for a countdown.
+        """
+        self._portal.call(self._twin.set_limits(running=running, per_second=per_second))
 
     def cancel(self, id: str, *, force: bool = False) -> bool:
         """Remove a job that waits or is delayed. Returns False if there is none with this id, or a worker holds it.

@@ -13,11 +13,13 @@ from raftkv.common.protocol.queue_keys import (
     FAILED,
     FAILED_ORDER,
     JOBS,
+    LIMITS,
     MAX_PRIORITY,
     ORDER,
     PAUSE,
     PAUSED,
     PRIORITY,
+    RATE_COUNT,
     RESULT,
     TAKEN,
     Order,
@@ -28,7 +30,10 @@ from raftkv.common.protocol.queue_keys import (
 from raftkv.core.state.coordination.job_order import JobOrder, ascending
 from raftkv.core.state.coordination.job_outcomes import JobOutcomes
 from raftkv.core.state.coordination.job_times import RecentQueues
+from raftkv.core.state.coordination.queue_limits import QueueLimits
 from raftkv.core.state.coordination.queue_table import QueueIndex, QueueTable
+from raftkv.core.state.coordination.sorted_names import SortedNames
+from raftkv.core.state.key_index import sorted_in_pieces
 from raftkv.core.state.pauses import in_pieces, let_others_run
 from raftkv.core.state.record import FLAGS_AT, create_revision_of, lease_of, mod_revision_of, value_of, version_of
 
@@ -41,6 +46,7 @@ _OF_PRIORITY: Final = PRIORITY.removeprefix(TAKEN)
 _OF_CONTROL: Final = CONTROL.removeprefix(TAKEN)
 _OF_ORDER: Final = ORDER.removeprefix(TAKEN)
 _OF_PAUSE: Final = PAUSE.removeprefix(TAKEN)
+_OF_LIMITS: Final = LIMITS.removeprefix(TAKEN), RATE_COUNT.removeprefix(TAKEN)
 _ORDER_ITEM_BYTES: Final = 350
 _LARGE_BYTES: Final = 16 << 10
 _SLACK: Final = 4
@@ -77,16 +83,25 @@ class JobIndex:
         """The number of all keys in `.taken`, and the size of these keys and their records."""
         self.large_bytes = 0
         """The size of the large jobs of all queues."""
+        self.largest = 0
+        """Like `QueueIndex.largest`, for all queues."""
         self.heap_bytes = 0
         """An estimate of the memory that the heaps take for the jobs of all queues. No result may depend on it."""
         self.handed_out = 0
         """The bytes of the jobs that the current entry has handed to workers. TAKEN_BYTES_PER_ENTRY limits them."""
+        self.turns: dict[tuple[bytes, bytes], bytes] = {}
+        """The `prefix` and `after` of takes in the current entry -> the queue that the last of them has served. Takes
+        that were sent together carry the same `after`, and would otherwise all serve the same queue."""
         self._priority_keys = 0
         self._control_keys = 0
         self._dormant: set[bytes] | None = set()
         """The keys under CONTROL, until `enable_control_keys` gives them their meaning. None from then on."""
         self.paused: set[bytes] = set()
         """The names of the paused queues, which need not have jobs."""
+        self.limits = QueueLimits(find)
+        self._ready: SortedNames | None = None
+        """The names of all queues with a job to take, except those that `limits` has throttled. It may have further
+        names, so each is checked before its use. None until a group by prefix needs it."""
         self.orphans: list[Orphan] = []
         """The work for `settle_orders` (queues.py). It is empty between two entries."""
         self.abandoned: list[tuple[bytes, bytes, bytes]] = []
@@ -97,9 +112,63 @@ class JobIndex:
         dict here to collect the changes."""
 
     def free(self, name: bytes) -> int:
-        """The number of jobs that workers could take now."""
+        """The number of jobs that workers could take now if the queue had no limits."""
         queue = self.queues.get(name)
         return 0 if queue is None or name in self.paused else queue.free
+
+    def takeable(self, name: bytes, time_ms: int) -> int:
+        """The number of jobs that workers could take at this log time."""
+        queue = self.queues.get(name)
+        if queue is None or name in self.paused:
+            return 0
+        if name not in self.limits.by_name:
+            return queue.free
+        return min(queue.free, self.limits.allowance(name, len(queue.held) - queue.delayed, time_ms))
+
+    def ready_queues(self, prefix: bytes, after: bytes, time_ms: int) -> Iterator[bytes]:
+        """Yield the queues under the prefix that have a job to take at this log time: in sorted order from the name
+        that follows `after`, and then from the first name."""
+        if self._ready is None:
+            self._ready = SortedNames(sorted_in_pieces(self.queues.names(), self._pause))
+        if self.limits.next_refill_ms is not None:
+            self.release_throttled(time_ms)
+        ready = self._ready
+        middle = max(after + b"\0", prefix)
+        skipped = 0
+        for start, end in (middle, b""), (prefix, middle):
+            name = ready.first_from(start)
+            while name is not None and name.startswith(prefix) and not (end and name >= end):
+                if self.takeable(name, time_ms):
+                    yield name
+                else:
+                    self._update_readiness(name, time_ms)
+                    skipped += 1
+                    if not skipped % _PIECE:
+                        self._pause()
+                name = ready.first_from(name + b"\0")
+
+    def release_throttled(self, time_ms: int) -> None:
+        """Note the queues whose rates allow a take again at this log time as ready and as changed."""
+        for name in self.limits.pop_refilled(time_ms):
+            if self._ready is not None and name in self.queues:
+                self._ready.add(name)
+            if self.changed is not None:
+                self.changed.setdefault(name, 0)
+
+    def _update_readiness(self, name: bytes, time_ms: int) -> None:
+        """Note whether the queue has a job to take, or else when its rate will allow one. The time may be ahead of the
+        last entry, since a queue that has no token then has none earlier either."""
+        is_ready = self.takeable(name, time_ms) > 0
+        bucket = None if is_ready else self.limits.buckets.get(name)
+        if bucket is not None and not bucket.tokens(time_ms) and self.free(name):
+            self.release_throttled(time_ms)  # on a follower, nothing else may ever shorten the list of throttled queues
+            self.limits.throttle(name, bucket.refilled_ms)
+        if self._ready is None:
+            return
+        if is_ready:
+            self._ready.add(name)
+        else:
+            self._ready.discard(name)
 
     def free_ids(self, name: bytes) -> Iterator[bytes]:
         """Yield the ids of the free jobs, in the order in which workers would get them."""
@@ -129,6 +198,11 @@ class JobIndex:
         for key in sorted(keys or ()):
             name, _, id = split_key(key)
             self._update_control_key(name, self.queues.get(name) or QueueIndex(), id, 1)
+
+    def enable_limits(self) -> None:
+        """Obey limits from now on, including those that were written earlier."""
+        for name in self.limits.enable():
+            self._update_readiness(name, self._time_ms)
 
     def oldest(self, name: bytes) -> tuple[bytes, bytes] | None:
         """Return the id and the record of the free job that was created first. Among the jobs of one transaction, it is
@@ -236,6 +310,7 @@ class JobIndex:
                 self.large_bytes += growth
                 queue.large_bytes += growth
                 queue.largest = max(queue.largest, _size_if_large(new))
+                self.largest = max(self.largest, queue.largest) if self.large_bytes else 0
             if created and (self._control_keys or queue.order is not None):
                 self._update_order(name, queue, id)
             self._update_job(name, queue, id, created > 0)
@@ -253,6 +328,8 @@ class JobIndex:
                 self._update_control_key(name, queue, id, created)
         if may_end_job and self.outcomes is not None:
             self.outcomes.changes.append((name, part, id, created > 0, was_running))
+        if self._ready is not None or name in self.limits.buckets:
+            self._update_readiness(name, time_ms)
         if self.changed is not None:
             self.changed[name] = self.changed.get(name, 0) + (not was_running and queue.held.get(id) is False)
         if not (queue.jobs or queue.failed):
@@ -271,6 +348,9 @@ class JobIndex:
                 self._dormant.add(name + TAKEN + id)
             elif created < 0:
                 self._dormant.discard(name + TAKEN + id)
+            return
+        if id in _OF_LIMITS:
+            self.limits.update(name)
             return
         self._control_keys += created
         if id == _OF_PAUSE:

@@ -14,16 +14,19 @@ from raftkv.common.protocol.queue_keys import (
     FAILED,
     FAILED_ORDER,
     JOBS,
+    LIMITS,
     MAX_ORDERING_KEY_BYTES,
     MAX_PRIORITY,
     ORDER,
     PAUSE,
     PAUSED,
     PRIORITY,
+    RATE_COUNT,
     RESULT,
     TAKEN,
     Order,
     TakenJob,
+    decode_limits,
     decode_order,
     split_key,
     split_names,
@@ -52,9 +55,12 @@ _BYTES_PER_EXPIRED_JOB: Final = 8 << 10
 """Each expired job that a take deletes counts as this many bytes towards TAKEN_BYTES_PER_ENTRY."""
 _FREE_PAUSES: Final = 1024
 """So many pauses are always admitted, even if the store's limit was lowered or its reserve is exhausted."""
+_FREE_LIMITS: Final = 1024
+"""So many queues may always have limits, in the same way."""
 
 _Next = tuple[bytes, bytes, bytes]
 """A queue's name, and the id and the record of its next job."""
+_Take = ops.TakeJob | ops.TakeAnyJob | ops.TakeJobByPrefix
 
 
 def put_job(store: Store, op: ops.PutJob) -> Result:
@@ -122,6 +128,28 @@ def pause_queue(store: Store, op: ops.PauseQueue) -> Result:
     return DONE
 
 
+def set_queue_limits(store: Store, op: ops.SetQueueLimits) -> Result:
+    """Replace or remove the limits of a queue. Returns NOT_DONE if it has these limits already.
+
+    The count of its rate stays. Otherwise programs that set the limits at their start would exceed the rate.
+    """
+    key = op.name + LIMITS
+    if split_key(key)[0] != op.name or (op.limits and decode_limits(op.limits) is None):
+        return MALFORMED
+    store.reap(key)
+    limits = store.jobs.limits
+    if limits.of(op.name) == decode_limits(op.limits):
+        return NOT_DONE
+    if not op.limits:
+        store.delete(key, store.find(key) or b"", store.revision + 1)
+    elif len(limits.by_name) < _FREE_LIMITS or op.name in limits or store.fits(key, len(op.limits), FOR_PINGS):
+        store.put(key, op.limits, 0, store.revision + 1)
+    else:
+        return NO_SPACE
+    store.revision += 1
+    return DONE
+
+
 def take_job(store: Store, op: ops.TakeJob) -> Result:
     return _take(store, op, [op.name], 0)
 
@@ -130,14 +158,19 @@ def take_any_job(store: Store, op: ops.TakeAnyJob) -> Result:
     return _take(store, op, split_names(op.name), op.turn)
 
 
-def _take(store: Store, op: ops.TakeJob | ops.TakeAnyJob, names: list[bytes], turn: int) -> Result:
+def take_job_by_prefix(store: Store, op: ops.TakeJobByPrefix) -> Result:
+    return _take(store, op, [], 0)
+
+
+def _take(store: Store, op: _Take, names: list[bytes], turn: int) -> Result:
     """Give the next free job to the lease. If that job has had all its attempts, because its last worker has died, set
     it aside instead, and return it with NOT_DONE. Without a free job, the revision is 0. After NOT_DONE with another
     revision, the worker sends the operation again."""
     check_lease(store, op.lease, op.ttl)
     while True:
         store.pause()
-        if (found := _choose(store, names, turn)) is None:
+        found = _choose_by_prefix(store, op) if isinstance(op, ops.TakeJobByPrefix) else _choose(store, names, turn)
+        if found is None:
             return NOT_DONE
         if store.jobs.handed_out >= TAKEN_BYTES_PER_ENTRY and store.cluster_version >= DEADLINES_VERSION:
             return Result(Status.NOT_DONE, to_etcd(store.revision))
@@ -147,6 +180,8 @@ def _take(store: Store, op: ops.TakeJob | ops.TakeAnyJob, names: list[bytes], tu
         store.reap(name + JOBS + id)
         store.jobs.handed_out += _BYTES_PER_EXPIRED_JOB
     store.jobs.handed_out += len(job)
+    if isinstance(op, ops.TakeJobByPrefix):
+        store.jobs.turns[op.prefix, op.after] = name
     store.revision += 1
     if 0 < op.max_attempts < version_of(job):
         _set_aside(store, name, id, job)
@@ -158,6 +193,9 @@ def _take(store: Store, op: ops.TakeJob | ops.TakeAnyJob, names: list[bytes], tu
     # A job that is taken no longer expires, so the key with its priority must not expire either.
     if lease_of(job) and (priority := _priority_record(store, name, id, job)):
         store.put(name + PRIORITY + id, value_of(priority), 0, store.revision)
+    if name in store.jobs.limits.buckets:
+        count, ttl = store.jobs.limits.buckets[name].after_take(store.time_ms)
+        store.put_with_ttl(name + RATE_COUNT, count.encode(), ttl, store.revision)
     response = _encode_job(store, op, names, name, id, store.revision) if store.needs_responses else None
     return Result(Status.DONE, to_etcd(store.revision), response)
 
@@ -166,6 +204,8 @@ def _choose(store: Store, names: list[bytes], turn: int) -> _Next | None:
     jobs = store.jobs
     by_priority: dict[int, list[_Next]] = {}
     for name in names:
+        if name in jobs.limits.by_name and not jobs.takeable(name, store.time_ms):
+            continue
         if found := jobs.most_urgent(name) if store.cluster_version >= DEADLINES_VERSION else jobs.oldest(name):
             id, job = found
             if not turn:
@@ -175,6 +215,25 @@ def _choose(store: Store, names: list[bytes], turn: int) -> _Next | None:
         return None
     highest = by_priority[max(by_priority)]
     return highest[(turn - 1) % len(highest)]
+
+
+def _choose_by_prefix(store: Store, op: ops.TakeJobByPrefix) -> _Next | None:
+    jobs = store.jobs
+    after = jobs.turns.get((op.prefix, op.after), op.after)
+    for name in jobs.ready_queues(op.prefix, after, store.time_ms):
+        if found := jobs.most_urgent(name):
+            id, job = found
+            return name, id, job
+    return None
+
+
+def recall_job_by_prefix(store: Store, op: ops.TakeJobByPrefix, revision: int) -> bytes | None:
+    """Like `recall_job`."""
+    for name in _queues_of(store, op.prefix, op.lease):
+        for id, taken_at in _jobs_of(store, name, op.lease):
+            if taken_at == revision:
+                return _encode_job(store, op, [], name, id, from_etcd(revision))
+    return None
 
 
 def recall_job(store: Store, op: ops.TakeJob | ops.TakeAnyJob, revision: int) -> bytes | None:
@@ -232,6 +291,18 @@ def set_aside_abandoned(store: Store) -> None:
             store.pause()  # a lease may hold hundreds of large jobs
             failed = _set_aside(store, name, id, job)
             write_failure_record(store, name, failed.removeprefix(name + FAILED), mark, version_of(job) - 1)
+
+
+def return_job_by_prefix(store: Store, op: ops.ReturnJobByPrefix) -> Result:
+    """Give back the job that a lease holds in a queue under the prefix, without counting the attempt."""
+    names = _queues_of(store, op.prefix, op.lease)
+    return return_job(store, ops.ReturnJob(names[0], op.lease)) if names else NOT_DONE
+
+
+def _queues_of(store: Store, prefix: bytes, lease: int) -> list[bytes]:
+    """The queues under the prefix in which a lease holds jobs."""
+    keys = map(split_key, store.leases[lease].keys if lease in store.leases else ())
+    return sorted({name for name, part, _ in keys if part == TAKEN and name.startswith(prefix)})
 
 
 def _job_of(store: Store, key: bytes, taken: bytes) -> bytes | None:
@@ -310,15 +381,25 @@ def _priority_record(store: Store, name: bytes, id: bytes, job: bytes) -> bytes 
     return store.find(name + PRIORITY + id) if has_priority else None
 
 
-def _label(op: ops.TakeJob | ops.TakeAnyJob, name: bytes, id: bytes) -> bytes:
-    return name + JOBS + id if isinstance(op, ops.TakeAnyJob) else id
+def _label(op: _Take, name: bytes, id: bytes) -> bytes:
+    return id if isinstance(op, ops.TakeJob) else name + JOBS + id
 
 
-def _encode_job(
-    store: Store, op: ops.TakeJob | ops.TakeAnyJob, names: list[bytes], name: bytes, id: bytes, taken_at: int
-) -> bytes | None:
+def _has_more(store: Store, op: _Take, names: list[bytes], name: bytes, id: bytes) -> bool:
+    """Whether the worker is likely to get another job once it has finished this one. That frees one of the places that
+    the queue's limit `running` allows, so only the queue's rate matters here."""
+    jobs = store.jobs
+    has_token = name not in jobs.limits.buckets or jobs.limits.buckets[name].tokens(store.time_ms) > 0
+    if has_token and (jobs.free(name) or jobs.has_followers(name, id)):
+        return True
+    if isinstance(op, ops.TakeJobByPrefix):
+        return any(jobs.ready_queues(op.prefix, name, store.time_ms))
+    return any(jobs.takeable(other, store.time_ms) for other in names if other != name)
+
+
+def _encode_job(store: Store, op: _Take, names: list[bytes], name: bytes, id: bytes, taken_at: int) -> bytes | None:
     job = store.find(name + JOBS + id)
-    has_more = any(store.jobs.free(each) > 0 for each in names) or store.jobs.has_followers(name, id)
+    has_more = _has_more(store, op, names, name, id)
     if job and taken_at >= store.history.compacted:  # the job may have been overwritten since it was taken
         job = store.history.record_at(name + JOBS + id, taken_at, store.find)
     return job and TakenJob(_label(op, name, id), value_of(job), version_of(job) - 1, has_more).encode()

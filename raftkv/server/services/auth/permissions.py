@@ -14,7 +14,7 @@ from raftkv.common.protocol.key_ranges import describe_keys, prefix_range
 from raftkv.common.protocol.lock_keys import bounds, key_of
 from raftkv.common.protocol.operations import OPERATIONS, Code, Malformed, Needs, Operation, arguments_of
 from raftkv.common.protocol.requests import decode_request, lease_of_put
-from raftkv.common.protocol.signatures import Lock, LockShared, TakeAnyJob, TakeJob
+from raftkv.common.protocol.signatures import Lock, LockShared, TakeAnyJob, TakeJob, TakeJobByPrefix
 from raftkv.core.state.auth.lease_rights import allows_all
 from raftkv.core.state.auth.rights import Rights
 from raftkv.wire import raft_pb2 as wire
@@ -220,6 +220,8 @@ def _of_name(request: wire.WaitRequest | wire.QueuesRequest) -> list[Permission]
     ranges = TakeAnyJob(request.name, lease=0).ranges()
     if isinstance(request, wire.WaitRequest) and request.lease:
         ranges = (LockShared if request.is_shared else Lock)(request.name, b"", request.lease).ranges()
+    elif isinstance(request, wire.WaitRequest) and request.is_prefix:
+        ranges = TakeJobByPrefix(request.name, b"", lease=0).ranges()
     return [ReadKeys(*keys) for keys in ranges]
 
 

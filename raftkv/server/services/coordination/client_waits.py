@@ -56,7 +56,9 @@ class ClientWaits:
     def wait(self, request: wire.WaitRequest, caller: Caller, respond: Respond) -> None:
         def begin(_: StateMachine) -> wire.WaitResponse:
             self._end([*request.ended])
-            revision = self._begin(request.token, request.name, request.lease, request.is_shared) if request.name else 0
+            revision = 0
+            if request.name:
+                revision = self._begin(request.token, request.name, request.lease, request.is_shared, request.is_prefix)
             return wire.WaitResponse(revision=revision, min_lease_ttl=self._min_lease_ttl)
 
         self._proposer.read_as_leader(begin, respond)
@@ -75,11 +77,11 @@ class ClientWaits:
                     # The budget is exhausted. Wake the client, whose next call then gets the error.
                     self._notify(token, 0)
 
-    def _begin(self, token: int, name: bytes, lease: int, is_shared: bool) -> int:
+    def _begin(self, token: int, name: bytes, lease: int, is_shared: bool, is_prefix: bool = False) -> int:
         """Begin a wait, and return 0. If there is no need to wait, return the revision of a `Wakeup` instead."""
         self._end([token])
         machine = self._proposer.host.state
-        waiter = Waiter(name, lease, is_shared, partial(self._wake, token))
+        waiter = Waiter(name, lease, is_shared, partial(self._wake, token), is_prefix)
         revision = self._waits.ask(machine, waiter, takes_turns=bool(token))
         if token and not revision and not self._is_closed:
             size = len(name) + _BYTES_PER_QUEUE * len(waiter.queues)

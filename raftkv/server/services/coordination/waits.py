@@ -7,10 +7,14 @@ The workers of a queue wait in turn. For each free job, the first worker is told
 leader proposed it, a worker that has died or given up would get the job, and keep it from the others for the time of a
 lease. An offer that is not accepted soon goes to two more workers, so that many dead workers delay a job little more
 than a single one.
+
+A worker of a group by prefix waits once for the prefix, and gets the offers that a queue's own workers leave. A job
+that a limit holds back is not offered. Time alone lets a rate allow the next job, so a timer is set for that moment.
 """
 
+import math
 import time
-from collections import OrderedDict, deque
+from collections import Counter, OrderedDict, deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
@@ -22,6 +26,7 @@ from raftkv.common.protocol.revisions import to_etcd
 from raftkv.core.state.coordination.locks import next_holder
 from raftkv.core.state.machine import StateMachine
 from raftkv.core.state.record import create_revision_of, lease_of
+from raftkv.server.services.coordination.timer import Timer
 from raftkv.server.services.requests.proposer import Proposer
 
 _OFFER_S: Final = 0.25
@@ -38,6 +43,8 @@ class Waiter:
     is_shared: bool
     wake: Callable[[int], None]
     """Called once, unless the waiter is removed first, with the revision of a `Wakeup` (raft.proto). Must not block."""
+    is_prefix: bool = False
+    """Whether the waiter for a job serves all queues whose names begin with `name`."""
 
     @property
     def queues(self) -> list[bytes]:
@@ -57,9 +64,55 @@ class _Workers:
     """How many offers have expired since a job was last taken."""
 
 
+class _PrefixWaiters:
+    """The workers that wait for any queue under a prefix."""
+
+    def __init__(self) -> None:
+        self.by_prefix: dict[bytes, OrderedDict[Waiter, None]] = {}
+        self._lengths: Counter[int] = Counter()
+        """How many prefixes have each length. There are few lengths, even if each tenant has its own prefix."""
+
+    def add(self, waiter: Waiter) -> None:
+        if waiter.name not in self.by_prefix:
+            self.by_prefix[waiter.name] = OrderedDict()
+            self._lengths[len(waiter.name)] += 1
+        self.by_prefix[waiter.name][waiter] = None
+
+    def remove(self, waiter: Waiter) -> None:
+        waiters = self.by_prefix[waiter.name]
+        del waiters[waiter]
+        if not waiters:
+            del self.by_prefix[waiter.name]
+            self._lengths -= Counter([len(waiter.name)])
+
+    def first_for(self, name: bytes) -> Waiter | None:
+        """Return the first worker that serves this queue, if there is one."""
+        for length in self._lengths:
+            if waiters := self.by_prefix.get(name[:length]):
+                return next(iter(waiters))
+        return None
+
+
+class _LogClock:
+    """Estimates the leader's present log time, never too high. Within a term, it runs like the monotonic clock."""
+
+    def __init__(self) -> None:
+        self._term = 0
+        self._ahead_ms = -math.inf
+        """The log time minus the monotonic time. Each known log time is a little old, so the highest value is best."""
+
+    def now_ms(self, term: int, known_ms: int) -> int:
+        monotonic_ms = 1000 * time.monotonic()
+        if term != self._term:
+            self._term = term
+            self._ahead_ms = -math.inf
+        self._ahead_ms = max(self._ahead_ms, known_ms - monotonic_ms)
+        return max(known_ms, int(monotonic_ms + self._ahead_ms))
+
+
 class Waits:
     """The clients that wait for locks and jobs. Only the thread that holds the replica's lock may call the methods,
-    except for `tick`."""
+    except for `tick` and `offer_throttled`."""
 
     def __init__(self, proposer: Proposer) -> None:
         self._proposer = proposer
@@ -69,8 +122,12 @@ class Waits:
         """The key of a ticket -> its waiters. A client that has opened a new stream waits twice until the old one
         ends."""
         self._of_queues: dict[bytes, _Workers] = {}
+        self._of_prefixes = _PrefixWaiters()
         self._with_offers: dict[bytes, None] = {}
         """The queues that may have offers."""
+        self._clock = _LogClock()
+        self.timer = Timer()
+        """Says when to call `offer_throttled`."""
 
     def ask(self, machine: StateMachine, waiter: Waiter, takes_turns: bool = True) -> int:
         """Return the value with which `waiter.wake` would be called now; 0 if the client has to wait. Without
@@ -78,9 +135,11 @@ class Waits:
         if waiter.lease:
             return _ask_for_lock(machine, waiter)
         self.follow(machine)
-        for name in waiter.queues:
+        time_ms = self._time_ms(machine)
+        names = machine.jobs.ready_queues(waiter.name, b"", time_ms) if waiter.is_prefix else waiter.queues
+        for name in names:
             workers = self._of_queues.get(name) if takes_turns else None
-            if machine.jobs.free(name) > (0 if workers is None else len(workers.offers)):
+            if machine.jobs.takeable(name, time_ms) > (0 if workers is None else len(workers.offers)):
                 if workers is not None:
                     workers.offers.append(time.monotonic() + _OFFER_S)
                     self._with_offers[name] = None
@@ -95,10 +154,15 @@ class Waits:
         if waiter.lease:
             machine.tickets.changed = machine.tickets.changed or []
             self._of_tickets.setdefault(waiter.ticket, []).append(waiter)
+            return
+        machine.jobs.changed = machine.jobs.changed or {}
+        if waiter.is_prefix:
+            self._of_prefixes.add(waiter)
         else:
-            machine.jobs.changed = machine.jobs.changed or {}
             for name in waiter.queues:
                 self._of_queues.setdefault(name, _Workers()).waiters[waiter] = None
+        if machine.jobs.limits.buckets:
+            self._set_timer(machine)
 
     def remove(self, waiter: Waiter) -> None:
         if waiter.lease:
@@ -106,6 +170,8 @@ class Waits:
             waiters.remove(waiter)
             if not waiters:
                 del self._of_tickets[key]
+        elif waiter.is_prefix:
+            self._of_prefixes.remove(waiter)
         else:
             for name in waiter.queues:
                 workers = self._of_queues[name]
@@ -123,10 +189,30 @@ class Waits:
                 for each in (name, name.removesuffix(HOLDERS) + QUEUE) if name.endswith(HOLDERS) else (name,):
                     for _, first in machine.tickets.of(each)[:1]:
                         self._check_ticket(machine, first)
+        if machine.jobs.limits.buckets and machine.jobs.changed is not None:
+            machine.jobs.release_throttled(self._time_ms(machine))
+            self._set_timer(machine)
         if names := machine.jobs.changed:
-            machine.jobs.changed = {} if self._of_queues else None
+            machine.jobs.changed = {} if self._of_queues or self._of_prefixes.by_prefix else None
             for name, taken in names.items():
                 self._offer(machine, name, taken)
+
+    def offer_throttled(self) -> None:
+        """Offer the jobs that their queues' rates allow by now. Safe from any thread."""
+        self._proposer.run_locked(self.follow)
+
+    def _set_timer(self, machine: StateMachine) -> None:
+        if (refill_ms := machine.jobs.limits.next_refill_ms) is not None and self._leads:
+            self.timer.set(time.monotonic() + max(refill_ms - self._time_ms(machine), 1) / 1000)
+
+    def _time_ms(self, machine: StateMachine) -> int:
+        """The log time that a take would have if it were proposed now. Only rates depend on it."""
+        if not machine.jobs.limits.buckets:
+            return machine.time_ms
+        status = self._proposer.host.status()
+        if not status.serving or not status.log_time_ms:  # the log time stands still, or is another member's
+            return machine.time_ms
+        return self._clock.now_ms(status.term, max(machine.time_ms, status.log_time_ms))
 
     @property
     def has_work(self) -> bool:
@@ -136,7 +222,8 @@ class Waits:
     def tick(self) -> None:
         """Expire the offers that were not accepted, and wake all waiters if this member no longer leads. Safe from any
         thread."""
-        if self._with_offers or ((self._of_tickets or self._of_queues) and not self._leads):
+        has_waiters = self._of_tickets or self._of_queues or self._of_prefixes.by_prefix
+        if self._with_offers or (has_waiters and not self._leads):
             self._proposer.run_locked(self._expire)
 
     @property
@@ -152,17 +239,22 @@ class Waits:
     def _offer(self, machine: StateMachine, name: bytes, taken: int = 0) -> None:
         """Offer the free jobs of a queue to its waiters. `taken` is the number of jobs taken since the last call."""
         if (workers := self._of_queues.get(name)) is None:
-            return
-        free = machine.jobs.free(name)
+            if not self._of_prefixes.by_prefix or self._of_prefixes.first_for(name) is None:
+                return
+            workers = self._of_queues[name] = _Workers()
+        free = machine.jobs.takeable(name, self._time_ms(machine))
         offers = workers.offers
         if taken or not free:
             workers.missed = 0
             for _ in range(min(taken, len(offers)) if free else len(offers)):
                 offers.popleft()
-        while workers.waiters and len(offers) < free + workers.missed:
+        while len(offers) < free + workers.missed:
+            first = next(iter(workers.waiters)) if workers.waiters else self._of_prefixes.first_for(name)
+            if first is None:
+                break
             offers.append(time.monotonic() + _OFFER_S)
             self._with_offers[name] = None
-            self.remove(first := next(iter(workers.waiters)))
+            self.remove(first)
             first.wake(TRY_NOW)
         if not (workers.waiters or offers):
             del self._of_queues[name]
@@ -184,8 +276,10 @@ class Waits:
     def _wake_all(self) -> None:
         """Wake all waiters without a result, so that the clients ask again, and find the new leader."""
         groups = [*self._of_tickets.values(), *(workers.waiters for workers in self._of_queues.values())]
+        groups += self._of_prefixes.by_prefix.values()
         self._of_tickets = {}
         self._of_queues = {}
+        self._of_prefixes = _PrefixWaiters()
         for waiter in dict.fromkeys(waiter for waiters in groups for waiter in waiters):
             waiter.wake(0)
 

@@ -15,7 +15,7 @@ from raftkv.core.state.coordination.job_index import JobIndex
 from raftkv.core.state.coordination.queues import TAKEN_BYTES_PER_ENTRY
 
 _WAVE_BYTES: Final = 8 << 20
-_TAKES: Final = bytes([Code.TAKE_JOB, Code.TAKE_ANY_JOB])
+_TAKES: Final = bytes([Code.TAKE_JOB, Code.TAKE_ANY_JOB, Code.TAKE_JOB_BY_PREFIX])
 
 
 def bytes_to_take(jobs: JobIndex, batch: bytes) -> int:
@@ -23,11 +23,18 @@ def bytes_to_take(jobs: JobIndex, batch: bytes) -> int:
     if not (jobs.large_bytes and has_any(codes_of(batch), _TAKES)):
         return 0
     size = 0
-    for names, takes in Counter(each[1] for each in decode_fields(batch)[-1] if each[0] in _TAKES).items():
-        queues = [queue for queue in map(jobs.queues.with_large_jobs, split_names(names)) if queue is not None]
-        largest = max((queue.largest for queue in queues), default=0)
-        size += min(takes * largest, sum(queue.large_bytes for queue in queues), TAKEN_BYTES_PER_ENTRY + largest)
+    for (code, names), takes in Counter(each[:2] for each in decode_fields(batch)[-1] if each[0] in _TAKES).items():
+        largest, total = _large_jobs(jobs, code, names)
+        size += min(takes * largest, total, TAKEN_BYTES_PER_ENTRY + largest)
     return size
+
+
+def _large_jobs(jobs: JobIndex, code: int, names: bytes) -> tuple[int, int]:
+    """Return upper bounds on the size of the largest job that a take may get, and on that of all such large jobs."""
+    if code == Code.TAKE_JOB_BY_PREFIX:  # finding the queues under a prefix would need the replica's lock
+        return jobs.largest, jobs.large_bytes
+    queues = [queue for queue in map(jobs.queues.with_large_jobs, split_names(names)) if queue is not None]
+    return max((queue.largest for queue in queues), default=0), sum(queue.large_bytes for queue in queues)
 
 
 class LargeTakes:

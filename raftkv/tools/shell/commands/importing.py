@@ -1,8 +1,8 @@
 """Writes the keys of an export to a cluster whose programs may be running.
 
-A worker may take a job as soon as it exists. So the pauses and the ordinary keys come first, since the job may need
-them. Then each job is put with its delay, its priority and its ordering key in one operation, in the order in which
-workers would have taken the jobs. The records of schedules, and the records and orders of failed jobs, come last,
+A worker may take a job as soon as it exists. So the pauses, the limits and the ordinary keys come first, since the job
+may need them. Then each job is put with its delay, its priority and its ordering key in one operation, in the order in
+which workers would have taken the jobs. The records of schedules, and the records and orders of failed jobs, come last,
 because they are valid only if written after what they describe.
 """
 
@@ -33,6 +33,7 @@ from raftkv.common.protocol.queue_keys import (
     FAILURE_RECORD_TTL_S,
     FAILURE_RECORDS,
     JOBS,
+    LIMITS,
     MAX_PRIORITY,
     ORDER,
     PAUSE,
@@ -40,6 +41,7 @@ from raftkv.common.protocol.queue_keys import (
     PRIORITY,
     TAKEN,
     Order,
+    decode_limits,
     decode_order,
     split_key,
     with_revision,
@@ -104,6 +106,7 @@ class Import:
         self._set_aside_started(keys)
         jobs = _extract_jobs(keys)
         pauses = [keys.pop(key) for key in [*keys] if key == split_key(key)[0] + PAUSE and keys[key].value == PAUSED]
+        limits = [keys.pop(key) for key in [*keys] if _holds_limits(keys[key])]
         failed_orders = [keys.pop(key) for key in [*keys] if _is_under(FAILED_ORDER, key)]
         for key in [key for key in keys if _is_under(ORDER, key) and decode_order(keys[key].value)]:
             del keys[key]  # the export has left out its job, which had expired
@@ -114,6 +117,8 @@ class Import:
         counters = [(keys.pop(key), count) for key, count in parts.items() if key in keys]
         for pause in pauses:
             self._write_pause(pause)
+        for each in limits:
+            self._write_limits(each)
         self._write_keys(keys.values())
         for counter, count in counters:
             self._write_chord_counter(counter, count)
@@ -209,6 +214,17 @@ class Import:
         except Error as error:
             raise self._failure([(error, Put(pause.key, pause.value))]) from None
         self._count(1, is_new or not self._only_missing)
+
+    def _write_limits(self, limits: ExportedKey) -> None:
+        """Use the operation, since a cluster that would ignore the key refuses it."""
+        operation = encode_arguments(ops.SetQueueLimits(limits.key.removesuffix(LIMITS), limits.value))
+        try:
+            is_missing = not (self._only_missing and self._client.get(limits.key) is not None)
+            if is_missing:
+                run_on_store(self._client, RemoteStore.apply, *operation)
+        except Error as error:
+            raise self._failure([(error, Put(limits.key, limits.value))]) from None
+        self._count(1, is_missing)
 
     def _write_chord_counter(self, counter: ExportedKey, parts: int) -> None:
         """Write the key until its version is the number of finished parts. Otherwise the chord would never end."""
@@ -374,6 +390,10 @@ def _without_successors(jobs: list[_Job]) -> Iterator[list[_Job]]:
         if sequence:
             sequences.add(sequence)
     yield part
+
+
+def _holds_limits(exported: ExportedKey) -> bool:
+    return exported.key == split_key(exported.key)[0] + LIMITS and decode_limits(exported.value) is not None
 
 
 def _is_under(part: bytes, key: bytes) -> bool:

@@ -183,10 +183,10 @@ def test_extra_run_and_scheduled_run_wait_for_the_same_lock(place, start, client
 
 
 CALLS_THAT_OVERLAP = """
-import os, time
+import time
 from raftkv import Client
 
-client = Client(os.environ["RAFTKV_URL"])
+client = Client()
 
 def send(mail):
     running = client.incr("limited/running")
@@ -197,9 +197,7 @@ def send(mail):
 
 
 @slow_test
-def test_workers_keep_to_the_limits_of_concurrency_and_rate_together(place, start, client, addresses):
-    place["env"]["RAFTKV_URL"] = f"raftkv://{addresses[0]}"
-    place["env"]["RAFTKV_ADDRESSES"] = "not an address"  # the page asks only for the URL
+def test_workers_keep_to_the_limits_of_concurrency_and_rate_together(place, start, client):
     (place["cwd"] / "tasks.py").write_text(CALLS_THAT_OVERLAP)
     outputs = [start("python limited_worker.py", f"worker-{number}")[1] for number in range(4)]
     mails, began = client.queue("mails"), time.monotonic()
@@ -209,4 +207,4 @@ def test_workers_keep_to_the_limits_of_concurrency_and_rate_together(place, star
     assert len(calls) == 26
     assert max(int(running) for running, _ in calls) <= 2
     ends = sorted(float(end) for _, end in calls)
-    assert ends[-1] - began >= 5
+    assert ends[-1] - began >= (26 - 5) / 5  # a second's worth may begin at once

@@ -13,9 +13,15 @@ from typing import Final, NamedTuple
 from google.protobuf.message import DecodeError
 
 from raftkv.common.protocol.operations import MAX_TTL_S
-from raftkv.common.protocol.queue_keys import CONTROL
+from raftkv.common.protocol.queue_keys import CONTROL, LIMITS
 from raftkv.common.protocol.revisions import from_etcd, to_etcd
-from raftkv.common.protocol.versions import CORRECTIONS_VERSION, DEADLINES_VERSION, ORDER_VERSION, QUOTAS_VERSION
+from raftkv.common.protocol.versions import (
+    CORRECTIONS_VERSION,
+    DEADLINES_VERSION,
+    LIMITS_VERSION,
+    ORDER_VERSION,
+    QUOTAS_VERSION,
+)
 from raftkv.core.state.copy_on_write_dict import SLOT_SHIFT, ShardedDict
 from raftkv.core.state.etcd.leases import LeaseRecord
 from raftkv.core.state.history import NOTHING_COMPACTED, History
@@ -104,6 +110,8 @@ def read_database(file: SnapshotContent, settings: TermSettings, token_key: byte
         state = replace(state, cluster_version=CORRECTIONS_VERSION)
     if any(CONTROL in key for key in records):  # else workers could ignore them until the leader has raised the version
         state = replace(state, cluster_version=ORDER_VERSION, has_renewals=True)
+    if any(key.endswith(LIMITS) for key in records):
+        state = replace(state, cluster_version=LIMITS_VERSION)
     return Converted(state, warnings)
 
 

@@ -26,14 +26,15 @@ from tests.support.workers import NAME
 
 LIMITS = SizeLimits(max_key_bytes=1024, max_value_bytes=1 << 20)
 
-OWN_LIFETIMES = {Code.EXPIRE, Code.TAKE_JOB, Code.TAKE_ANY_JOB, Code.RETURN_JOB}
+OWN_LIFETIMES = {Code.EXPIRE, Code.TAKE_JOB, Code.TAKE_ANY_JOB, Code.TAKE_JOB_BY_PREFIX, Code.RETURN_JOB}
 """These change a value's time to live on purpose. A job that is taken or set aside no longer expires."""
 TESTED_ELSEWHERE = {
     Code.SET_QUOTA: "bool(op.by_user))` is never false",
     Code.PAUSE_QUEUE: "FOR_PINGS)` is never false",
+    Code.SET_QUEUE_LIMITS: "FOR_PINGS)` is never false",
 }
-"""Branches that are too costly for a sample. They need thousands of keys, which test_quotas.py and test_order.py
-have."""
+"""Branches that are too costly for a sample. They need thousands of keys, which test_quotas.py, test_order.py and
+test_limits.py have."""
 
 # Released behaviour, on which programs may rely. No new row belongs into these lists.
 LONG_KEYS = {

@@ -86,6 +86,7 @@ class Sample(NamedTuple):
 _TRANSACTION = rpc.TxnRequest(success=[rpc.RequestOp(request_put=rpc.PutRequest(key=b"new"))])
 _WAITER = operation(Code.LOCK_SHARED, b" 1", name=b"s", lease=NEWCOMER, ttl=5, waits=1)
 _PAUSE = operation(Code.PAUSE_QUEUE, pauses=1)
+_LIMIT = operation(Code.SET_QUEUE_LIMITS, tail=b"limits 1 0.0")
 _HOLDER_GONE = Operation(Code.DELETE, b"s/holders/%x" % HOLDER)
 _FIRST_GONE = {b"q/.jobs/first": None, b"q/.taken/first": None}
 _SECOND_TAKEN = {b"q/.jobs/second": b"value of second", b"q/.taken/second": b""}
@@ -181,6 +182,17 @@ SAMPLES = [
     Sample(_PAUSE, {}, Status.NOT_DONE, setup=(_PAUSE,)),
     Sample(operation(Code.PAUSE_QUEUE), {b"q/.taken/.jobs/paused": None}, setup=(_PAUSE,)),
     Sample(operation(Code.PAUSE_QUEUE, name=b"q/.jobs/x", pauses=1), {}, Status.MALFORMED),
+    Sample(_LIMIT, {b"q/.taken/.jobs/limits": b"limits 1 0.0"}, upserts=True),
+    Sample(_LIMIT, {}, Status.NOT_DONE, setup=(_LIMIT,)),
+    Sample(operation(Code.SET_QUEUE_LIMITS), {b"q/.taken/.jobs/limits": None}, setup=(_LIMIT,)),
+    Sample(operation(Code.SET_QUEUE_LIMITS, tail=b"limits 0 0.0"), {}, Status.MALFORMED),
+    Sample(operation(Code.TAKE_JOB_BY_PREFIX, lease=NEWCOMER, ttl=5), _SECOND_TAKEN, returns=_NEXT),
+    Sample(operation(Code.TAKE_JOB_BY_PREFIX, lease=NEWCOMER, ttl=5), {}, Status.NOT_DONE, setup=(_LIMIT,)),
+    Sample(
+        operation(Code.RETURN_JOB_BY_PREFIX, lease=HOLDER),
+        {b"q/.jobs/first": b"value of first", b"q/.taken/first": None},
+    ),
+    Sample(operation(Code.RETURN_JOB_BY_PREFIX, name=b"other", lease=HOLDER), {}, Status.NOT_DONE),
     Sample(operation(Code.ACK_JOB, **_OF_FIRST), _FIRST_GONE),
     Sample(_START, {b"q/.taken/first": b"started 99 host:7"}),
     Sample(

@@ -66,3 +66,20 @@ def test_export_and_backup_keep_orders_and_pauses(run, client, tmp_path, source)
     assert run("retry", "q", "--all").out == b"1\n"
     assert drain(queue) == [["z", "b"], ["x"], ["y"], ["a"], ["f"]]
     assert not client.keys("q/")
+
+
+@pytest.mark.parametrize("source", ["cluster", "backup"])
+def test_export_and_backup_keep_limits(run, client, tmp_path, source):
+    queue = client.queue("q")
+    for id in "abc":
+        queue.put(1, id=id)
+    queue.set_limits(running=2, per_second=1000)
+    if source == "backup":
+        client.backup(tmp_path / "backup")
+    exported = run("export", *(["--backup", tmp_path / "backup", "--jobs"] if source == "backup" else [])).out
+    client.delete_prefix(all=True)
+    assert run("import", stdin=exported).out == b"OK: 4 keys\n"
+    assert drain(queue) == [["a", "b"], ["c"]]
+    queue.set_limits(running=1)
+    assert run("import", "--missing", stdin=exported).out == b"OK: 3 keys; 1 existed already\n"
+    assert drain(queue) == [["a"], ["b"], ["c"]]

@@ -1,0 +1,38 @@
+"""Wakes one thread at a time that other threads choose, more exactly than the member's ticks (ticker.py) could."""
+
+import math
+import time
+from typing import Final
+
+from raftkv.common.system import timed_waits
+
+_LONGEST_WAIT_S: Final = 3600.0
+
+
+class Timer:
+    """One thread calls `wait`. The other methods are safe from any thread."""
+
+    def __init__(self) -> None:
+        self._condition = timed_waits.condition()
+        self._due = math.inf
+        self._is_stopped = False
+
+    def set(self, due: float) -> None:
+        """Let `wait` return at this time of `time.monotonic`, unless an earlier time is set."""
+        with self._condition:
+            if due < self._due:
+                self._due = due
+                self._condition.notify()
+
+    def wait(self) -> bool:
+        """Wait for the time that is set, and forget it. Returns False after `stop`."""
+        with self._condition:
+            while not self._is_stopped and (seconds := self._due - time.monotonic()) > 0:
+                self._condition.wait(min(seconds, _LONGEST_WAIT_S))
+            self._due = math.inf
+            return not self._is_stopped
+
+    def stop(self) -> None:
+        with self._condition:
+            self._is_stopped = True
+            self._condition.notify()
