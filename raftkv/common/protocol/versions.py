@@ -41,6 +41,7 @@ GUARDS_VERSION: Final = 12
 STARTED_VERSION: Final = 12
 LIMITS_VERSION: Final = 12
 RESULTS_VERSION: Final = 12
+PIPELINED_GRANTS_VERSION: Final = 12
 _VERSIONS_OF_EFFECTS: Final = (CORRECTIONS_VERSION, LIMITS_VERSION, *(row.version for row in OPERATIONS.values()))
 STATE_VERSION: Final = max(_VERSIONS_OF_EFFECTS)
 """The latest version that this program can apply."""

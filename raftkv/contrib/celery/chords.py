@@ -88,7 +88,7 @@ class Chord:
     def _count(self, id: bytes, values: dict[bytes, str | bytes], value: bytes, reserve: int) -> list[list[Entry]]:
         """Store a part's result and count it. Returns the entries of the keys `count`, `size` and `added`.
 
-        A transaction with a time to live needs an extra commit. To save it, the parts that end within one second share
+        A transaction with a time to live needs a lease. To save its grant, the parts that end within one second share
         the lease of the first of them.
         """
         backend = self._backend

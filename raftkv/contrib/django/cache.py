@@ -23,8 +23,7 @@ from typing import Any, Final, NamedTuple, cast
 
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
-from raftkv import Client, Error, NotApplied
-from raftkv.client.internal import put_if_exists
+from raftkv import Client, Error, Exists, NotApplied, Put
 from raftkv.contrib.common import LOG, SharedClient, fitting, is_outage, storable, warn_once
 from raftkv.contrib.django.cache_quota import keep_quota, prefix_of
 from raftkv.contrib.django.cache_space import admit
@@ -184,7 +183,8 @@ class Cache(BaseCache):
             return False
         if (ttl := self.get_backend_timeout(timeout)) == 0:
             return self.delete(key, version)
-        return put_if_exists(self._client, self._key(key, version), _pickled(value), ttl)
+        name = self._key(key, version)
+        return self._client.transaction(Exists(name), Put(name, _pickled(value), ttl=ttl)).succeeded
 
     def _drop_refused(self, key: Any, version: int | None, error: NotApplied) -> None:
         """If the value was refused because it does not fit, delete the old one, which is outdated. Raise any other

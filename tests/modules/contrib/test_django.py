@@ -295,7 +295,7 @@ def test_ignored_outage_that_begins_during_a_save_is_no_logout(session, save, mo
     def fail(*_):
         raise OutcomeUnknown("the leader is gone", "UNAVAILABLE")
 
-    monkeypatch.setattr("raftkv.contrib.django.cache.put_if_exists", fail)
+    monkeypatch.setattr("raftkv.Client.transaction", fail)
     with override_settings(CACHES={"default": {**settings.CACHES["default"], "OPTIONS": {"IGNORE_EXCEPTIONS": True}}}):
         changed = sessions.SessionStore(session.session_key)
         changed["user"] = "ben"

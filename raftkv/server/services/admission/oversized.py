@@ -111,9 +111,9 @@ def _evictable_bytes(store: Store, put: rpc.PutRequest) -> int:
     old = store.find(put.key)
     value = value_of(old) if old and put.ignore_value else put.value
     id = lease_of(old) if old and put.ignore_lease else put.lease
-    # The id may belong to a key's deadline instead of a lease. The lease is looked up only once, since another thread
-    # may end it.
-    lease = store.leases.get(id) or LeaseRecord(0, ends_with_keys=bool(id and store.leases.keys_of(id)))
+    # An unknown id belongs to a key's deadline, or to the lease of a `ttl`, whose grant is not applied yet. The lease
+    # is looked up only once, since another thread may end it.
+    lease = store.leases.get(id) or LeaseRecord(0, ends_with_keys=bool(id))
     record = encode_record(value, 0, 0, 1, id)
     if not is_dispensable(key, record, {id: lease}):
         return 0

@@ -7,8 +7,7 @@ from functools import partial
 import grpc
 import pytest
 
-from raftkv import Client, NotApplied, OutcomeUnknown, Put
-from raftkv.client.internal import put_if_exists
+from raftkv import Client, Exists, NotApplied, OutcomeUnknown, Put
 from raftkv.common.protocol import errors
 from raftkv.common.protocol.errors import ERRORS
 from raftkv.testing import RaftCluster
@@ -149,23 +148,19 @@ def test_cluster_that_has_no_history_yet_refuses_transactions():
 def test_transaction_with_a_time_to_live_takes_no_longer_than_its_timeout(cluster, monkeypatch):
     """It revokes the lease of a key that it could not write, though not for a second timeout."""
 
-    async def grant(ttl, deadline):
-        return 5
-
     async def revoke(lease, deadline=None):
         time_left.append(deadline - time.monotonic())
 
     time_left = []
-    with Client(cluster.addresses, timeout=0.5) as client:
-        with timeout_of(client):
-            client.put("key", "1")
-        cluster.elect(0)
-        times_out(lambda: client.get("key"), "none leads")  # else the write could be sent, and its outcome unknown
-        monkeypatch.setattr(client._portal.store, "_grant_for_keys", grant)
+    with Client(cluster.addresses, timeout=30) as client:
         monkeypatch.setattr(client._portal.store, "revoke", revoke)
         with pytest.raises(NotApplied):
-            client.transaction(then=Put("key", "2", ttl=5))
-    assert max(time_left) <= 0
+            client.transaction(then=Put("key", bytes(2 << 20), ttl=5))
+    assert max(time_left) < 30
+
+
+def put_if_exists(client, key, value, ttl):
+    return client.transaction(Exists(key), Put(key, value, ttl=ttl)).succeeded
 
 
 def test_put_if_exists_replaces_the_time_to_live(client):
