@@ -26,12 +26,12 @@ def test_followers_confirm_while_their_disks_hang(make_cluster, tmp_path, has_tl
     cluster.ca = authority.ca if has_tls else None
     cluster.program = node_with_hanging_disk()
     cluster.start()
-    client = cluster.client(60)
-    client.set("k", "old")
+    writer, client = cluster.client(60), cluster.client(60)
+    writer.set("k", "old")
     first, second = cluster.followers()
     read_until_connected(client, [first, second], cluster.ca)
     with hung_disk(first), hung_disk(second):
-        write = client.set_async("k", "new")
+        write = writer.set_async("k", "new")
         wait_until(lambda: (status := cluster.leader().status()).last_log_index > status.commit_index, "an entry waits")
         assert {client.get("k") for _ in range(500)} == {b"old"}
         assert not write.done()

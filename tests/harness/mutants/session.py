@@ -4,7 +4,8 @@ from tests.harness.mutants.mutant import Mutant, Patch
 
 
 def _mutant(name: str, place: str, old: str, new: str) -> Mutant:
-    patch = Patch("client/pipeline/session.py", place, old, new)
+    module = "stream_state" if place.startswith("StreamState") else "session"
+    patch = Patch(f"client/pipeline/{module}.py", place, old, new)
     return Mutant(name, (patch,), ("tests/modules/client/pipeline/test_session.py",))
 
 
@@ -128,7 +129,7 @@ SESSION = [
     ),
     _mutant(
         "a client overlooks a pause that only the wall clock shows",
-        *("_Stream.note_use", "or abs(wall - self.used_wall) > HEALTH_CHECK_INTERVAL_S", ""),
+        *("StreamState.note_use", "or abs(wall - self.used_wall) > HEALTH_CHECK_INTERVAL_S", ""),
     ),
     _mutant(
         "a response from before a pause confirms the connection",

@@ -13,7 +13,7 @@ from raftkv.common.protocol.errors import ERRORS
 from raftkv.testing import RaftCluster
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.modules.client.timeouts import timeout_of, times_out
-from tests.support.fake_cluster import FakeCluster, doubtful, lose_reply, lose_request
+from tests.support.fake_cluster import FakeCluster, doubtful, lose_reply, lose_request, respond, then
 from tests.support.long_tests import slow_test
 from tests.support.state_driver import SETTINGS, Driver
 
@@ -149,14 +149,15 @@ def test_transaction_with_a_time_to_live_takes_no_longer_than_its_timeout(cluste
     """It revokes the lease of a key that it could not write, though not for a second timeout."""
 
     async def revoke(lease, deadline=None):
-        time_left.append(deadline - time.monotonic())
+        deadlines.append(deadline)
 
-    time_left = []
+    deadlines, arrivals = [], []
+    cluster.next_calls(then(lambda: arrivals.append(time.monotonic()), respond))
     with Client(cluster.addresses, timeout=30) as client:
         monkeypatch.setattr(client._portal.store, "revoke", revoke)
-        with pytest.raises(NotApplied):
-            client.transaction(then=Put("key", bytes(2 << 20), ttl=5))
-    assert max(time_left) < 30
+        with pytest.raises(NotApplied, match="lease not found"):
+            client.transaction(then=[Put("key", "2", ttl=5), Put("other", "", lease=5)])
+    assert max(deadlines) < arrivals[0] + 30
 
 
 def put_if_exists(client, key, value, ttl):

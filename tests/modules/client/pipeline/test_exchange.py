@@ -46,6 +46,7 @@ def own(arguments, monkeypatch):
     """An idle client. It never needs a new status or a probe, which would keep a call from its exchange."""
     monkeypatch.setattr("raftkv.client.pipeline.supervisor._MEMBERS_INTERVAL_S", 3600)
     monkeypatch.setattr("raftkv.client.pipeline.session.HEALTH_CHECK_INTERVAL_S", 3600)
+    monkeypatch.setattr("raftkv.client.pipeline.stream_state.HEALTH_CHECK_INTERVAL_S", 3600)
     with Client(**arguments) as client:
         wait_until(
             lambda: client.set("count", "0") or client._driver._session.state_version == STATE_VERSION, "it is ready"
