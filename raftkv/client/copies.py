@@ -110,8 +110,9 @@ def _on_unused(owner: BaseClient) -> None:
     if owner._used_renewer is not None and owner._used_renewer.kept:
         return  # a lock or lease stays held even if the program has dropped its object
     cluster = owner._cluster
-    if cluster.worker.refusal() or cluster.search.leader is None or owner._driver.has_futures:
-        owner._driver.close_when_idle()
+    driver = owner._driver
+    if cluster.worker.refusal() or cluster.search.leader is None or driver.has_futures or driver.has_failures:
+        driver.close_when_idle()
         return
     _idle[owner] = monotonic()
     for oldest in [*_idle.copy()][:-_MAX_IDLE]:

@@ -137,7 +137,7 @@ def warn_once(text: str) -> None:
 @atexit.register
 def close_clients() -> None:
     while _clients:
-        _clients.popitem()[1].close()
+        internal.close_quietly(_clients.popitem()[1])
 
 
 def _close_clients_of_test(url: str) -> None:
@@ -148,7 +148,7 @@ def _close(keys: list[_Key]) -> None:
     for key in keys:
         _task_clients.discard(key)
         if (client := _clients.pop(key, None)) is not None:
-            client.close()
+            internal.close_quietly(client)
 
 
 internal.FIXTURES.at_end.append(_close_clients_of_test)

@@ -13,6 +13,7 @@ from raftkv.client.access.access import Access, make_access
 from raftkv.client.access.fixtures import FIXTURES
 from raftkv.client.async_client import AsyncClient
 from raftkv.client.client import Client
+from raftkv.client.internal import close_quietly
 from raftkv.core.raft.types import NO_INCARNATION
 from raftkv.testing.member import Node
 from raftkv.tools.local.calls import NoResponse
@@ -220,7 +221,7 @@ class RaftCluster:
     def close_clients(self) -> None:
         """Close the clients that `client` has created."""
         while self._clients:
-            self._clients.pop().close()
+            close_quietly(self._clients.pop())
 
     # ---- the leader --------------------------------------------------------------------------------------------------
 

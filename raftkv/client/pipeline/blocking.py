@@ -19,6 +19,7 @@ from raftkv.client.discovery.cluster import Cluster
 from raftkv.client.errors import NotApplied
 from raftkv.client.pipeline.calls import PENDING, LoneCall, PendingCall
 from raftkv.client.pipeline.driver import CLOSE_S, GRACE_S, IDLE_TICK_S, LONG_TICK_S, QUIET_S, TICK_S, Driver
+from raftkv.client.pipeline.failed_writes import FailedWrites
 from raftkv.client.pipeline.futures import CallFuture, Futures
 from raftkv.client.runtime.atomics import Role
 from raftkv.client.runtime.tasks import CALLERS_THREAD, RUNNER
@@ -51,6 +52,7 @@ class BlockingDriver(Driver):
         self._futures = Futures(self.worker, cluster.timeout)
         self._reader_thread = self._new_reader_thread()
         self._fallback: BlockingDriver | None = None
+        self._is_fallback = False
         self._diverted: set[int] = set()
         """The threads that may have futures at the fallback driver. To stay in order, their later calls go there."""
         self.waits_for_writes = True
@@ -242,13 +244,30 @@ class BlockingDriver(Driver):
         try:
             future = self._futures.pending[call] = CallFuture(call, self._futures)
             self.submit(call)
-        except BaseException as error:
+        except BaseException:
             self._futures.pending.pop(call, None)
             self.abandon(call)
-            if isinstance(error, NotApplied):
-                self._futures.count_failure(future, str(error))
             raise
         return future
+
+    def refused(self, call: PendingCall, error: NotApplied) -> Future[Any]:
+        """Return the future of a call that `begin` has refused."""
+        failed = PendingCall(call.code, b"", b"", b"", 0.0)  # a step may change `call` at any moment
+        failed.claim()
+        failed.outcome = error
+        future = CallFuture(failed, self._futures)
+        future.count_failure(error)
+        future.set_exception(error)
+        return future
+
+    @property
+    def failures(self) -> FailedWrites:
+        """The failed writes whose futures the program has not looked at, including those of the fallback driver."""
+        return self._futures.failures
+
+    @property
+    def has_failures(self) -> bool:
+        return bool(self.failures)
 
     @property
     def has_futures(self) -> bool:
@@ -324,7 +343,9 @@ class BlockingDriver(Driver):
             if not thread.is_over:  # it is stuck, or could not be started
                 thread.end()
                 self._futures.complete_ended(Worker())
-        self._futures.log_failures()
+        self._futures.count_unfinished()
+        if not self._is_fallback:
+            self._futures.log_failures()
 
     # ---- the fallback driver -----------------------------------------------------------------------------------------
 
@@ -346,6 +367,8 @@ class BlockingDriver(Driver):
             cluster = Cluster(addresses, self._timeout, self.cluster.access, self.cluster)
             fallback = BlockingDriver(cluster, self._breaker.is_enabled)
             fallback.waits = self.waits
+            fallback._futures.failures = self.failures
+            fallback._is_fallback = True
             self._fallback = fallback
         return fallback
 

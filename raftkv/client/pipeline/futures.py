@@ -5,11 +5,10 @@ Completing a future takes its lock and runs the program's callbacks, and either 
 without the client's lock, and it is replaced if it is stuck.
 
 A program need not look at its futures. So closing the client, and the end of the program, wait for their writes, and
-log how many have failed.
+report the failures that the program has not seen (failed_writes.py).
 """
 
 import _thread
-import atexit
 import logging
 import os
 import sys
@@ -17,19 +16,21 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
-from functools import cache, partial
+from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 from weakref import WeakSet
 
-from raftkv.client.errors import Error
+from raftkv.client.errors import Error, OutcomeUnknown
 from raftkv.client.pipeline.calls import CANCELLED, PENDING, WRITE, PendingCall
+from raftkv.client.pipeline.failed_writes import FailedWrites, Tally
+from raftkv.client.runtime.exits import ExitHook
 from raftkv.client.runtime.worker import Worker
 from raftkv.common.system import timed_waits
 from raftkv.common.system.portable import has_green_threads
 from raftkv.common.system.unpatched_clock import monotonic
 
 _LOG: Final = logging.getLogger("concurrent.futures")
-_WRITES_LOG: Final = logging.getLogger("raftkv.client")
 _STUCK_S: Final = 0.05
 """How long a future whose lock is held may delay the next one."""
 _all: Final = WeakSet["Futures"]()
@@ -57,6 +58,13 @@ class _LazyCondition(_thread.RLock):  # type: ignore[misc]
 class CallFuture(Future[Any]):
     """The future of a call. It can be cancelled until the call is sent. A cancelled call is never carried out."""
 
+    _is_observed = False
+    """Whether the program has read the error, or added a callback."""
+    _is_awaited = False
+    """Whether a thread waits in `result` or `exception`, and so is about to read the error."""
+    _counted_in: list[Tally] | None = None
+    """None until the write counts as failed. Then its tally, until the program observes the failure."""
+
     def __init__(self, call: PendingCall, futures: Futures) -> None:
         # The same as `Future.__init__`, except for the condition. `_LazyCondition` is a native lock, which does not
         # tell greenlets apart.
@@ -81,22 +89,67 @@ class CallFuture(Future[Any]):
     def result(self, timeout: float | None = None) -> Any:
         if self._has_result:
             return self._call.outcome  # skip the lock, which would take most of this method's time
-        self._futures.prepare_wait(self._call)
         try:
+            self._is_awaited = True
+            self._futures.prepare_wait(self._call)
             return Future.result(self, timeout)
         finally:
-            if self._exception is not None:
-                self._futures.note_read_error(self._call)
+            self._is_awaited = False
+            if isinstance(self._call.outcome, Error):
+                self._end_wait()
             del self  # the traceback refers to this frame
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
-        self._futures.prepare_wait(self._call)
-        if (error := super().exception(timeout)) is not None:
-            self._futures.note_read_error(self._call)
-        return error
+        try:
+            self._is_awaited = True
+            self._futures.prepare_wait(self._call)
+            return super().exception(timeout)
+        finally:
+            self._is_awaited = False
+            if isinstance(self._call.outcome, Error):
+                self._end_wait()
 
     def add_done_callback(self, fn: Callable[[Any], object]) -> None:
+        self._is_observed = True
+        if self._counted_in:
+            self._discount()
         super().add_done_callback(partial(self._futures.call_back, fn))
+
+    def count_failure(self, error: Error) -> None:
+        """Count the write as failed, unless the program learns of it through this future. This is idempotent."""
+        if not self._is_awaited:
+            self._count(error)
+        if self._is_observed:  # checked last, since another thread may add a callback meanwhile
+            self._discount()
+
+    def count_unfinished(self) -> None:
+        """Count the write as failed if it has failed or not ended, because nobody will complete this future."""
+        if (outcome := self._call.outcome) is PENDING:
+            self._count(OutcomeUnknown("the program has ended; the write may have been applied", "CANCELLED"))
+        elif isinstance(outcome, Error):
+            self.count_failure(outcome)
+
+    @property
+    def needs_waiting(self) -> bool:
+        """Whether this is a write that has neither ended nor been reported as lost."""
+        return self._call.kind == WRITE and self._call.outcome is PENDING and self._counted_in is None
+
+    def _end_wait(self) -> None:
+        if self._exception is None:  # the wait has ended just before the failure
+            self.count_failure(self._call.outcome)
+        else:
+            self._is_observed = True
+            self._discount()
+
+    def _count(self, error: Error) -> None:
+        if self._call.kind == WRITE:
+            tally = self._futures.failures.tally_of(error)
+            if vars(self).setdefault("_counted_in", own := [tally]) is own:
+                tally.count += 1
+
+    def _discount(self) -> None:
+        with suppress(IndexError):
+            (self._counted_in or []).pop().count -= 1
 
 
 class Futures:
@@ -116,11 +169,7 @@ class Futures:
         self._runs_callback = False
         self._seen = (0, False), 0.0
         self.is_used = False
-        self._is_closing = False
-        self._reads_errors = False
-        """Whether the program has looked at a write's error. If so, only the failures during closing are logged."""
-        self._failures = 0
-        self._last_failure = ""
+        self.failures = FailedWrites()
         _all.add(self)
 
     def complete_ended(self, thread: Worker) -> None:
@@ -141,7 +190,7 @@ class Futures:
             Future.cancel(future)
             future.set_running_or_notify_cancel()  # for `wait` and `as_completed`
         elif isinstance(call.outcome, Error):
-            self.count_failure(future, str(call.outcome))
+            future.count_failure(call.outcome)
             future.set_exception(call.outcome)
         else:
             future.set_result(call.outcome)
@@ -175,43 +224,24 @@ class Futures:
     def begin_use(self) -> None:
         """Call this before the first future."""
         self.is_used = True
-        # A child of multiprocessing ends with `os._exit`, and runs only the finalizers of that module.
-        if (util := sys.modules.get("multiprocessing.util")) and sys.modules["multiprocessing"].parent_process():
-            _finalize_with(util, os.getpid())
+        _AT_EXIT.register()
 
     def wait_for_writes(self, until: float) -> None:
-        """Wait for the writes that are unfinished now. From here on, every failure of a write counts for the log."""
-        self._is_closing = True
+        """Wait for the writes that are unfinished now."""
         if self._worker.loss() is None:
-            for call in reversed(self.pending.copy()):  # the last one ends last, so one wait usually suffices
-                if call.kind == WRITE and call.outcome is PENDING and not call.wait(until - monotonic()):
+            for call, future in reversed(self.pending.copy().items()):  # one wait for the last usually suffices
+                if future.needs_waiting and not call.wait(until - monotonic()):
                     return
 
-    def note_read_error(self, call: PendingCall) -> None:
-        if call.kind == WRITE and not self._is_closing:
-            self._reads_errors = True
-            self._failures = 0
-
-    def count_failure(self, future: CallFuture, text: str) -> None:
-        """Count a future's write as failed. This is idempotent."""
-        is_logged = future._call.kind == WRITE and (self._is_closing or not self._reads_errors)
-        if is_logged and vars(future).setdefault("_counted_by", token := object()) is token:
-            self._failures += 1
-            self._last_failure = text
+    def count_unfinished(self) -> None:
+        """Count the failed writes whose futures are not done, and the writes that have not ended."""
+        if self._worker.loss() is None:
+            for future in filter(None, [*self.pending.copy().values(), self._completing]):
+                future.count_unfinished()
 
     def log_failures(self) -> None:
-        """Log the number of failed writes. Those that have not ended count too, since nobody will wait for them."""
-        if self._worker.loss() is not None:
-            return
-        for future in filter(None, [*self.pending.copy().values(), self._completing]):
-            if (outcome := future._call.outcome) is PENDING:
-                self.count_failure(future, "the program has ended; the write may have been applied")
-            elif isinstance(outcome, Error):
-                self.count_failure(future, str(outcome))
-        count, self._failures = self._failures, 0
-        if count:
-            text = "raftkv: %d of the writes that were begun with *_async calls failed. The last error: %s"
-            _WRITES_LOG.error(text, count, self._last_failure)
+        if self._worker.loss() is None:  # else they are the parent's
+            self.failures.log()
 
     def fail_inherited(self) -> None:
         if loss := self._worker.loss():
@@ -227,7 +257,6 @@ class Futures:
                 self.complete(call)
 
 
-@atexit.register
 def _finish_writes() -> None:
     """Wait for the writes of the clients that are still open, unless Ctrl-C has ended the program."""
     uncaught = getattr(sys, "last_exc", None)
@@ -239,13 +268,12 @@ def _finish_writes() -> None:
             futures.wait_for_writes(began if is_interrupted else began + futures.timeout)
     finally:
         for futures in clients:
+            futures.count_unfinished()
+        for futures in clients:
             futures.log_failures()
 
 
-@cache
-def _finalize_with(multiprocessing_util: Any, process: int) -> None:
-    """Let the end of this child process call `_finish_writes`, once."""
-    multiprocessing_util.Finalize(None, _finish_writes, exitpriority=0)
+_AT_EXIT: Final = ExitHook(_finish_writes)
 
 
 def _after_fork() -> None:

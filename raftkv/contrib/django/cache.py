@@ -24,6 +24,7 @@ from typing import Any, Final, NamedTuple, cast
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
 from raftkv import Client, Error, Exists, NotApplied, Put
+from raftkv.client.internal import all_done
 from raftkv.contrib.common import LOG, SharedClient, fitting, is_outage, storable, warn_once
 from raftkv.contrib.django.cache_quota import keep_quota, prefix_of
 from raftkv.contrib.django.cache_space import admit
@@ -250,7 +251,8 @@ class Cache(BaseCache):
             refused += (skipped := self._without_space(some))
             self.delete_many(skipped, version)
             stored = [each for each in some if each.key not in skipped]
-            for key, write in [(each.key, self._client.set_async(each.name, each.data, ttl=ttl)) for each in stored]:
+            writes = all_done(self._client.set_async(each.name, each.data, ttl=ttl) for each in stored)
+            for key, write in zip([each.key for each in stored], writes, strict=True):
                 try:
                     write.result()
                 except NotApplied as error:
@@ -261,7 +263,7 @@ class Cache(BaseCache):
     @_in_outage()
     def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
         for some in batched(keys, _STEP_KEYS):
-            for write in [self._client.delete_async(self._key(key, version)) for key in some]:
+            for write in all_done(self._client.delete_async(self._key(key, version)) for key in some):
                 write.result()
 
     @_in_outage()

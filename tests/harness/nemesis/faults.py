@@ -297,6 +297,7 @@ def write_a_large_value(context: FaultContext) -> Script:
         yield context.hold(1.0, 2.0)
         while not write.done():
             yield 0.05
+        write.exception()  # it may fail, and the end of the block must not raise that
     return True
 
 

@@ -19,7 +19,7 @@ from raftkv.client.arguments import as_bytes, checked_ttl, range_of_prefix
 from raftkv.client.client import Client
 from raftkv.client.coordination.queues.queue import job_put
 from raftkv.client.errors import Error, NotApplied, OutcomeUnknown
-from raftkv.client.internal import call_leader, read_from_leader, run_on_store
+from raftkv.client.internal import all_done, call_leader, read_from_leader, run_on_store
 from raftkv.client.keys.transactions import Absent, Delete, Put
 from raftkv.client.store import RemoteStore
 from raftkv.common.protocol import signatures as ops
@@ -235,7 +235,7 @@ class Import:
             existing = self._client.entry(counter.key)
             writes = range(existing.version if existing else 0, parts)
             for some in batched(writes, MAX_OPERATIONS):
-                for future in [self._client.set_async(counter.key, counter.value, ttl) for _ in some]:
+                for future in all_done(self._client.set_async(counter.key, counter.value, ttl) for _ in some):
                     future.result()
         except Error as error:
             raise self._failure([(error, Put(counter.key, counter.value))]) from None

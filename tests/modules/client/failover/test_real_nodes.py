@@ -45,7 +45,7 @@ def test_client_leaves_a_leader_with_a_hung_disk_although_another_client_is_serv
 
         balancer.targets = [node.address for node in followers]
         stack.enter_context(hung_disk(leader))
-        stack.enter_context(Client(cluster.addresses, 30)).set_async("begins", "a sync")
+        stack.enter_context(Client(cluster.addresses, 30)).set_async("begins", "a sync").add_done_callback(id)
         wait_until(lambda: all(node.status(30).leader_id not in (0, leader.id) for node in followers), "an election")
         with Client(balancer.address) as neighbour, writing(neighbour):
             assert client.incr("count") == 1

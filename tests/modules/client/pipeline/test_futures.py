@@ -202,10 +202,11 @@ def test_futures_time_out_without_a_leader_or_a_response(cluster: FakeCluster, w
         both: list[Future[Any]] = [*writes, read]
         assert not wait(both, LONG).not_done
         assert isinstance(writes[0].exception(), OutcomeUnknown)
+        assert all(write.exception() for write in writes)
         assert isinstance(read.exception(), NotApplied)
         cluster.elect(0)
         lost = client.set_async("key", "")
-        assert not wait([lost], LONG).not_done
+        assert lost.exception(LONG) is not None
 
 
 def test_too_many_waiting_calls_are_refused(
@@ -263,8 +264,8 @@ def test_finished_calls_free_capacity_for_others(cluster: FakeCluster, way: type
             error = client.set_async("key", LARGE).exception(LONG)
             assert isinstance(error, NotApplied)
             assert error.code == "RESOURCE_EXHAUSTED"
-            assert futures[2].cancel()
-            wait(futures, LONG)
+            assert futures.pop(2).cancel()
+            assert all(future.exception(LONG) for future in futures)
 
 
 def test_block_that_raises_fails_the_calls_in_flight(cluster: FakeCluster, way: type[Client]) -> None:
@@ -273,7 +274,7 @@ def test_block_that_raises_fails_the_calls_in_flight(cluster: FakeCluster, way: 
     has_arrived = script(cluster, hang_undone, hang_undone)
     cluster.next_calls(*[hang_undone] * 8)
     futures = [client.set_async("key", "") for _ in range(5)]
-    read = client.get_async("key")
+    read = client.get_async("other")
     wait_until(has_arrived, "some have been sent")
     with suppress(ValueError), client:
         raise ValueError
@@ -383,10 +384,11 @@ def test_exception_in_a_with_block_fails_futures_at_once(cluster: FakeCluster) -
 
 
 def test_end_of_a_with_block_waits_no_longer_than_the_timeout(cluster: FakeCluster) -> None:
-    with Client(cluster.addresses, timeout=0.5) as client:
-        with timeout_of(client):
-            client.set("key", "0")
-        cluster.next_calls(hang_undone)
+    client = Client(cluster.addresses, timeout=0.5)
+    with timeout_of(client):
+        client.set("key", "0")
+    cluster.next_calls(hang_undone)
+    with pytest.raises(OutcomeUnknown), client:
         write = client.set_async("key", "1")
     error = write.exception(0)
     assert isinstance(error, OutcomeUnknown)

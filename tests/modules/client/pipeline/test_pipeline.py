@@ -85,11 +85,11 @@ def test_random_faults_keep_writes_in_order_and_apply_them_once(seed: int, way: 
             futures.append(client.set_async(f"{i:04}", ""))
             if rng.random() < 0.05:
                 wait(futures[-rng.randint(1, 5) :], LONG)
-        wait(futures, LONG)
+        errors = [future.exception(LONG) for future in futures]
         order = applied(cluster)
     assert order == sorted(order), f"replay: seed {seed}"
-    for i, future in enumerate(futures):
-        error, is_there = future.exception(), f"{i:04}".encode() in order
+    for i, error in enumerate(errors):
+        is_there = f"{i:04}".encode() in order
         assert error is None or isinstance(error, OutcomeUnknown), f"replay: seed {seed}: {error}"
         assert is_there or error is not None, f"replay: seed {seed}: {i} was lost"
 
@@ -115,7 +115,7 @@ def test_random_cancellations_keep_the_other_writes_in_order(
         if future.cancelled():
             assert way is Tasks or not is_there, f"replay: seed {seed}: {i} was cancelled before it was sent"
         else:
-            assert is_there or isinstance(future.exception(), OutcomeUnknown), f"replay: seed {seed}: {i} was lost"
+            assert isinstance(future.exception(), OutcomeUnknown) or is_there, f"replay: seed {seed}: {i} was lost"
 
 
 def test_calls_in_doubt_of_an_expired_session_are_unknown(cluster: FakeCluster, client: Client) -> None:
