@@ -3,7 +3,8 @@
 from dataclasses import dataclass
 from typing import Any
 
-from raftkv.common.protocol.operations import OPERATIONS, Code, Malformed, Operation, decode_batch
+from raftkv.common.protocol.guards import GUARDED_FORMAT, split_guards
+from raftkv.common.protocol.operations import OPERATIONS, Batch, Code, Malformed, Operation, decode_batch
 from raftkv.common.protocol.requests import describe_request, lease_of_put
 from raftkv.core.raft.configuration import decode_configuration, describe_configuration
 from raftkv.core.raft.messages import (
@@ -138,12 +139,17 @@ def describe_payload(kind: EntryKind, payload: bytes) -> str:
     if kind is EntryKind.TEXT:
         return payload.decode()
     try:
-        batch = decode_batch(payload)
+        batch = logged_batch(payload)
     except Malformed as error:
         return f"undecodable ({error})"
     session = f" [session {batch.session >> 16} from {batch.lowest_pending}]" if batch.session else ""
     numbered = [f"{op.sequence}: {_text_of(op)}" if op.sequence else _text_of(op) for op in batch.operations]
     return ", ".join(numbered) + session
+
+
+def logged_batch(payload: bytes) -> Batch:
+    """Decode the batch of an entry, without its guards."""
+    return decode_batch(split_guards(payload)[0] if payload[:1] == GUARDED_FORMAT else payload)
 
 
 def format_text(operation: Operation) -> str:

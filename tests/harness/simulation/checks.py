@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from raftkv.common.protocol.operations import Code, Operation, decode_batch
+from raftkv.common.protocol.operations import Code, Operation
 from raftkv.core.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -29,7 +29,7 @@ from raftkv.core.state.record import KEY_OVERHEAD_BYTES, ttl_of
 from raftkv.core.state.snapshot_format import decode
 from raftkv.core.state.text_commands import parse_text
 from raftkv.core.storage.interface import LogStorage
-from tests.harness.simulation.calls import describe, describe_entry
+from tests.harness.simulation.calls import describe, describe_entry, logged_batch
 from tests.harness.simulation.etcd.committed import REWRITTEN
 from tests.harness.simulation.leader_checks import LeaderChecks
 from tests.harness.simulation.observed_members import UnfinishedAdoption, UnfinishedPersist, View
@@ -371,5 +371,5 @@ def _operations(entry: Entry) -> Sequence[Operation]:
         case EntryKind.GROUP:
             return [operation for part in parts_of(entry) for operation in _operations(part)]
         case EntryKind.BATCH:
-            return decode_batch(entry.payload).operations
+            return logged_batch(entry.payload).operations
     return []

@@ -115,7 +115,7 @@ async def delete_records(store: RemoteStore, name: bytes, ids: Sequence[bytes]) 
         compare=[Absent(name + FAILED + id).compare() for id in ids],
         success=[Delete(name + FAILURE_RECORDS + id).operation() for id in ids],
     )
-    with suppress(Error):
+    with suppress(Error), unguarded():
         await store.transact(request)
 
 
