@@ -19,8 +19,16 @@ from kombu.exceptions import OperationalError
 from kombu.utils import json
 
 from raftkv import Absent, Delete, Entry, Error, Put, Unchanged
-from raftkv.client.internal import end_lease, has_lease, new_thread, run_on_store, timed_waits, touch_lease
-from raftkv.contrib.celery.attempts import FAILED, JOBS
+from raftkv.client.internal import (
+    FAILED,
+    JOBS,
+    end_lease,
+    has_lease,
+    new_thread,
+    run_on_store,
+    timed_waits,
+    touch_lease,
+)
 from raftkv.contrib.celery.broker import Broker
 from raftkv.contrib.celery.calls import Purpose, StoreFull, call, unless_full, write
 from raftkv.contrib.common import LOG, PAUSE_S, storable

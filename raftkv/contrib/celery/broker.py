@@ -24,9 +24,8 @@ from click import get_current_context
 from kombu.utils import json
 
 from raftkv import Absent, Client, OutcomeUnknown, Put, Queue
-from raftkv.client.internal import cancel_all, counting, run_on_store, touch_lease
+from raftkv.client.internal import cancel_all, counting, first_id, run_on_store, touch_lease
 from raftkv.contrib.celery import pieces
-from raftkv.contrib.celery.attempts import first_id
 from raftkv.contrib.celery.calls import Purpose, await_client, call, write
 from raftkv.contrib.eviction import warn_of_eviction
 

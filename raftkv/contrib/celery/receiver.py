@@ -1,11 +1,11 @@
-"""Takes and acknowledges the jobs of one kombu connection in a thread, so that the worker never waits for a commit.
+"""Turns the jobs of one kombu connection into messages, in a thread, so that the worker never waits for a commit.
 
 Each message is a job of a work queue. The receiver's thread takes a job, appends it to the inbox of a channel
 (transport.py), and wakes the connection's thread through a socket. That thread passes the message to Celery, and later
 *settles* it: as in AMQP, it either acknowledges the message or returns it to its queue. Until then the worker *holds*
 the job by a lease. If the lease ends, another worker gets the job.
 
-A commit takes longer than a short task. So a busy receiver takes and settles jobs in batches, which share a commit.
+The client's `Dispatcher` decides when and in which batches jobs are taken and settled.
 """
 
 import asyncio
@@ -23,17 +23,9 @@ from typing import Any, Final
 from kombu.utils import json
 
 from raftkv import AsyncClient, AsyncJob, AsyncQueueGroup, AsyncWatch, Compacted, Delete, Error
-from raftkv.client.internal import (
-    MAX_TTL_S,
-    Activity,
-    Reporter,
-    cluster_of,
-    despite_refusals,
-    repeat_refused,
-    report_activity,
-    was_released,
-)
-from raftkv.contrib.celery import attempts, pieces
+from raftkv.client import internal
+from raftkv.client.internal import JOBS, MAX_TTL_S, Activity, Dispatcher, Reporter, earlier_attempts
+from raftkv.contrib.celery import pieces
 from raftkv.contrib.celery.broker import LARGE, RAW, Broker
 from raftkv.contrib.celery.calls import UNSTORED
 from raftkv.contrib.celery.loop_thread import LoopThread
@@ -50,14 +42,8 @@ from raftkv.contrib.common import (
 from raftkv.contrib.redirection import current_test, redirected
 from raftkv.contrib.settings import client_settings
 
-_MAX_CONCURRENT_TAKES: Final = 32
 _SWITCH_S: Final = 1.0
 """How long a worker waits for its acknowledgements before it leaves a test's cluster."""
-_BATCH_WINDOW_S: Final = 0.025
-"""Jobs that arrive or end within this time of each other are taken or settled in one batch."""
-_FULL_BATCH: Final = 8
-"""A worker that holds fewer jobs than this shortens the window in proportion. Otherwise it would run out of tasks while
-it waits."""
 _MAX_HELD: Final = 256
 """Once the worker holds this many jobs, it returns further tasks with a countdown to their queue, with a delay until
 they are nearly due. Celery would prefetch any number of them, and each has a lease to renew."""
@@ -66,10 +52,6 @@ _MAX_UNCONFIRMED: Final = 10_000
 the job's entry."""
 _RELEASED_DELAY_S: Final = 2
 """The delay with which a worker returns a job that an operator has taken from it, so that another worker gets it."""
-_SETTLE_TIMEOUT_S: Final = 10.0
-"""How long `get` and `close` wait for acknowledgements that are in flight."""
-_REFUSED_TIMEOUT_S: Final = 3.0
-"""How long `get` and `close` wait if all acknowledgements in flight are being refused."""
 
 
 @dataclass(eq=False)
@@ -131,16 +113,6 @@ class Receiver:
         """Queue and id of a job -> cluster id and token, for finished tasks whose acknowledgement the cluster has not
         confirmed. If this worker takes such a job again, it only repeats the acknowledgement. But the task runs again
         if an operator has retried it, or if the cluster's id has changed: a restored cluster may lack its result."""
-        self._settling: set[asyncio.Task[None]] = set()
-        self._refused: dict[object, str] = {}
-        """An asyncio task of `_settling` that retries a refused write -> the queue of its job. Meanwhile Celery must
-        not start a task from that queue, since the acknowledgement before the task's start would be refused too."""
-        self._unsent_settlements: deque[tuple[str, bool, bool, float]] = deque()
-        """The arguments of the calls of `settle` since the last `_flush`."""
-        self._is_flush_scheduled = False
-        self._flushed_at = 0.0
-        self._extra_prefetch = 0
-        self._capacity_waiters: list[asyncio.Future[None]] = []
         self._process = os.getpid()
         self.failure: BaseException | None = None
         """The exception that has ended a consumer. The connection's thread raises it."""
@@ -149,7 +121,7 @@ class Receiver:
         self._wakeup_writer.setblocking(False)
         self._is_wakeup_pending = False
         self._thread = LoopThread()
-        self._loop = self._thread.loop
+        self._dispatcher = Dispatcher(self._thread.loop, _wait_for_right)
         self._client = self.run(self._connect())
 
     async def _connect(self) -> AsyncClient:
@@ -163,9 +135,8 @@ class Receiver:
 
         async def switch() -> None:
             with suppress(TimeoutError):  # the former cluster may have stopped
-                await asyncio.wait_for(self._await_settled(), _SWITCH_S)
-            for task in self._settling:
-                task.cancel()
+                await asyncio.wait_for(self._dispatcher.drain(), _SWITCH_S)
+            self._dispatcher.cancel_settlements()
             await self._client.close()
             self._held.clear()
             self._unconfirmed.clear()
@@ -181,9 +152,11 @@ class Receiver:
 
     @property
     def extra_prefetch(self) -> int:
-        """How many jobs to take beyond the prefetch count, so that a worker with short tasks is not idle between two
-        batches. It grows with the last batch of acknowledgements, and is 0 if that was not recent."""
-        return self._extra_prefetch if time.monotonic() < self._flushed_at + 4 * _BATCH_WINDOW_S else 0
+        return self._dispatcher.extra_prefetch
+
+    def wake_consumers(self) -> None:
+        """Make the consumers that wait for capacity check it again."""
+        self._dispatcher.wake()
 
     def run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         return self._thread.run(coroutine)
@@ -205,11 +178,13 @@ class Receiver:
 
     def settle(self, tag: str, is_done: bool, count_attempt: bool = True, delay: float = 0) -> None:
         """Acknowledge a delivery, or return it to its queue. The request is sent with the next batch."""
-        self._unsent_settlements.append((tag, is_done, count_attempt, delay))
-        if not self._is_flush_scheduled:
-            self._is_flush_scheduled = True
-            wait_s = self._flushed_at + _BATCH_WINDOW_S * min(len(self._held) / _FULL_BATCH, 1) - time.monotonic()
-            self._loop.call_soon_threadsafe(self._loop.call_later, wait_s, self._flush)
+
+        def send() -> bool:
+            if delivery := self._held.pop(tag, None):
+                self._send_settlement(delivery, is_done, count_attempt, delay)
+            return is_done and delivery is not None
+
+        self._dispatcher.defer(send, len(self._held))
 
     def mark_dead_letter(self, tag: str, failure: BaseException | None = None) -> None:
         """Make `settle` move the job to the queue's failed jobs instead of deleting it."""
@@ -224,13 +199,8 @@ class Receiver:
 
     def may_begin(self, tag: str) -> bool:
         """Whether it is certain that no other worker has the job, and no settlement of its queue is being refused."""
-        delivery = self._held.get(tag)
-        refused = self._refused.copy().values()
-        return bool(delivery and delivery.job and delivery.job.remaining and delivery.queue not in refused)
-
-    def wake_consumers(self) -> None:
-        """Make the consumers that wait for capacity check it again."""
-        self._loop.call_soon_threadsafe(self._wake_capacity_waiters)
+        job = delivery.job if (delivery := self._held.get(tag)) else None
+        return bool(job and job.remaining and job.queue not in self._dispatcher.refused_queues())
 
     def clear_wakeup(self) -> None:
         """Call this when `wakeup_socket` is readable. Look for deliveries only afterwards, or one may be missed."""
@@ -245,7 +215,7 @@ class Receiver:
 
     def close(self) -> None:
         async def finish() -> None:
-            await self._await_settled()
+            await self._dispatcher.drain()
             await self._client.close()
             if tasks := asyncio.all_tasks() - {asyncio.current_task()}:
                 for task in tasks:
@@ -260,42 +230,37 @@ class Receiver:
     def _group(self, names: list[str], ordered: bool = False) -> AsyncQueueGroup[bytes]:
         return self._client.queue_group([*map(self._broker.queue_key, names)], RAW, self._ttl, ordered=ordered)
 
-    async def _take(self, queues: AsyncQueueGroup[bytes], timeout: float | None) -> Delivery | None:
-        """Take jobs until one has to be delivered. Returns None if no job arrives within the timeout."""
-        while job := await queues.take(timeout, through_outages=True):
-            name = job.queue.decode().removeprefix(self._queue_prefix)
-            repeat_refused(job, partial(self._on_refusal, name))
-            identity = cluster_of(self._client).search.identity
-            delivery = Delivery(name, {}, job, cluster_id=identity.cluster_id if identity else None, token=job.token)
-            tag: str | None = f"{name}/{job.id}"
-            try:
-                value = await self._read_message(name, job.value)
-                await self._persist_pieces(name, job.value)
-                if tag in self._held or tag in self._unconfirmed:
-                    tag = await self._take_again(delivery, job, value)
-            except BaseException:
-                self._send_settlement(delivery, False, False)
-                raise
-            if tag and self._decode(delivery, job, tag, value) and not self._set_aside_at_limit(delivery, job):
-                report_activity(job, delivery.activity)
-                delivery.arrived_at = time.monotonic()
-                return self._held.setdefault(tag, delivery)
-        return None
+    async def _receive(self, job: AsyncJob[bytes]) -> Delivery | None:
+        """Return the delivery for a job that was just taken, or None if there is nothing to deliver."""
+        name = job.queue.decode().removeprefix(self._queue_prefix)
+        identity = internal.cluster_of(self._client).search.identity
+        delivery = Delivery(name, {}, job, cluster_id=identity.cluster_id if identity else None, token=job.token)
+        value = await self._read_message(name, job.value)
+        await self._persist_pieces(name, job.value)
+        tag: str | None = f"{name}/{job.id}"
+        if tag in self._held or tag in self._unconfirmed:
+            tag = await self._take_again(delivery, job, value)
+        if not (tag and self._decode(delivery, job, tag, value)) or self._set_aside_at_limit(delivery, job):
+            return None
+        job.ticket.report_with(delivery.activity)
+        delivery.arrived_at = time.monotonic()
+        return self._held.setdefault(tag, delivery)
 
     async def _take_again(self, delivery: Delivery, job: AsyncJob[bytes], value: bytes | None) -> str | None:
         """Handle a job whose id this worker has held and lost. Returns a delivery tag if its task has to run again.
 
         A job that was put after the earlier take is a new one: an operator has cancelled and retried it."""
         tag = usual_tag = f"{delivery.queue}/{job.id}"
-        if (put_at := await _retry(partial(attempts.put_revision, self._client, job))) is None:
+        if (entry := await _retry(partial(self._client.entry, job.key_under(JOBS)))) is None:
             self._send_settlement(delivery, False, False)
             return None
+        put_at = entry.created_revision
         # Celery may still settle the cancelled delivery, so a retried job needs another tag with the same `first_id`.
-        retried_tag = f"{attempts.first_id(tag)}+0{put_at}"
+        retried_tag = f"{internal.first_id(tag)}+0{put_at}"
         if retried_tag in self._held or (tag in self._held and self._held[tag].token < put_at):
             tag = retried_tag
         if (first := self._held.get(tag)) and first.job and first.cluster_id == delivery.cluster_id:
-            first.is_released = first.is_released or await _retry(partial(was_released, first.job))
+            first.is_released = first.is_released or await _retry(partial(internal.was_released, first.job))
         first = self._held.get(tag)  # Celery may have settled it meanwhile
         done_in, done_token = self._unconfirmed.get(usual_tag, (None, 0))
         if first and first.is_released:
@@ -303,7 +268,7 @@ class Receiver:
             self._send_settlement(delivery, False, False, _RELEASED_DELAY_S)
         elif first:  # the lease was lost, but Celery still has the first delivery
             first.job = job
-            report_activity(job, first.activity)
+            job.ticket.report_with(first.activity)
         elif done_in and done_in == delivery.cluster_id and put_at <= done_token:
             delivery.payload = json.loads(value or "{}")
             self._send_settlement(delivery, True)
@@ -320,7 +285,7 @@ class Receiver:
         try:
             payload = json.loads(value)
             payload["properties"]["delivery_tag"] = tag
-            payload["properties"]["delivery_info"]["redelivered"] = attempts.earlier_attempts(job) > 0
+            payload["properties"]["delivery_info"]["redelivered"] = earlier_attempts(job) > 0
         except (ValueError, LookupError, TypeError) as error:
             LOG.error("raftkv: job %s is no message of Celery, and is put off for an hour: %s", tag, error)
             self._send_settlement(delivery, False, delay=3600)
@@ -329,10 +294,10 @@ class Receiver:
         return True
 
     def _set_aside_at_limit(self, delivery: Delivery, job: AsyncJob[bytes]) -> bool:
-        count = attempts.earlier_attempts(job)
+        count = earlier_attempts(job)
         if self._max_attempts is None or count < self._max_attempts or delivery.countdown > 0:
             return False
-        self._move(job, attempts.set_aside(self._client, job, f"task {delivery.task_id} has had {count} attempts"))
+        self._dispatcher.settle(job, internal.set_aside(job, f"task {delivery.task_id} has had {count} attempts"))
         return True
 
     async def _persist_pieces(self, queue: str, value: bytes) -> None:
@@ -351,62 +316,39 @@ class Receiver:
 
     async def get(self, name: str) -> Delivery | None:
         """Take a job without waiting. Settlements are sent first, so that a job that was just requeued is found."""
-        await self._await_settled()
-        return await self._take(self._group([name]), 0)
+        await self._dispatcher.drain()
+        queues = self._group([name])
+        while job := await queues.take(0, through_outages=True):
+            try:
+                if delivery := await self._receive(job):
+                    return delivery
+            except BaseException:
+                self._dispatcher.settle(job, job.release(count_attempt=False))
+                raise
+        return None
 
     async def consume(
         self, names: list[str], ordered: bool, inbox: deque[Delivery], capacity: Callable[[], float]
     ) -> None:
-        """Fill `inbox` from the queues. `capacity` returns how many more deliveries the channel accepts.
+        """Fill `inbox` from the queues. `capacity` returns how many more deliveries the channel accepts."""
 
-        While the queues are empty, only one take waits at the leader, so that idle workers get jobs in turn. Once a job
-        arrives, takes that do not wait follow in batches. The batch size doubles as long as each take gets a job."""
-        queues = self._group(names, ordered)
-        arrivals: deque[float] = deque(maxlen=_MAX_CONCURRENT_TAKES)
-
-        async def fetch(timeout: float | None) -> bool:
-            try:
-                delivery = await self._take(queues, timeout)
-            except Error as error:
-                # A take without a timeout has already retried through outages, so its error is permanent. If any other
-                # take fails, the next take is one without a timeout.
-                if timeout is None and not await _pause_if_refused(error):
-                    raise
-                return False
-            if delivery is None:
-                return False
-            arrivals.append(delivery.arrived_at)
-            if delivery.job and attempts.must_move_to_end(delivery.job):
+        async def receive(job: AsyncJob[bytes]) -> None:
+            if (delivery := await self._receive(job)) is None:
+                return
+            if internal.must_move_to_end(job):
                 del self._held[delivery.tag]
-                self._move(delivery.job, attempts.move_to_end(self._client, delivery.job))
+                self._dispatcher.settle(job, internal.move_to_end(job))
             elif len(self._held) > _MAX_HELD and (delay := int(delivery.countdown) - 1) > 0:
                 self.settle(delivery.tag, False, False, min(delay, MAX_TTL_S))  # the task keeps its ETA
             else:
                 inbox.append(delivery)
                 self.wake_connection()
-            return True
 
-        batch_size = 0
-        while True:
-            while (free := capacity()) < 1 or (self._refused and {*names} & {*self._refused.values()}):
-                self._capacity_waiters.append(self._loop.create_future())
-                await self._capacity_waiters[-1]
-            fetches = [fetch(0) for _ in range(int(min(free, batch_size)))] or [fetch(None)]
-            batch_size = min(2 * batch_size or 1, _MAX_CONCURRENT_TAKES) if all(await asyncio.gather(*fetches)) else 0
-            since = time.monotonic() - _BATCH_WINDOW_S
-            if not batch_size and (recent := sum(at > since for at in arrivals)) > 1:
-                # The queues are empty, but jobs arrive in quick succession. Let jobs and settlements accumulate for
-                # one window, instead of paying a commit for each.
-                self._is_flush_scheduled = True
-                try:
-                    await asyncio.sleep(_BATCH_WINDOW_S)
-                finally:
-                    self._flush()
-                await asyncio.sleep(0)  # the settlements yield once too, and so share a commit with the takes
-                # Create a new queue group. The old one has found its queues empty, and so would ask the leader for a
-                # free job before its next take. The new one takes at once.
-                queues = self._group(names, ordered)
-                batch_size = recent + 2
+        def free() -> float:
+            return 0 if keys & self._dispatcher.refused_queues() else capacity()
+
+        keys = {self._broker.queue_key(name).encode() for name in names}
+        await self._dispatcher.consume(self._group(names, ordered), free, receive)
 
     async def watch(self, exchange: str) -> AsyncWatch:
         return await self._client.watch(prefix=self._broker.broadcast_key(exchange))
@@ -438,73 +380,19 @@ class Receiver:
             self.failure = task.exception()
             self.wake_connection()
 
-    def _wake_capacity_waiters(self) -> None:
-        while self._capacity_waiters:
-            if not (waiter := self._capacity_waiters.pop()).done():
-                waiter.set_result(None)
-
-    def _flush(self) -> None:
-        # Set the time before clearing the flag: `settle` reads the time as soon as it sees that no flush is scheduled.
-        self._flushed_at = time.monotonic()
-        self._is_flush_scheduled = False
-        done = 0
-        while self._unsent_settlements:
-            tag, is_done, count_attempt, delay = self._unsent_settlements.popleft()
-            if delivery := self._held.pop(tag, None):
-                self._send_settlement(delivery, is_done, count_attempt, delay)
-                done += is_done
-        self._extra_prefetch = 3 * max(done - 1, 0)
-        self._wake_capacity_waiters()
-
-    async def _await_settled(self) -> None:
-        self._flush()
-        began = time.monotonic()
-        while self._settling and (waited := time.monotonic() - began) < _SETTLE_TIMEOUT_S:
-            if self._settling <= self._refused.keys() and waited >= _REFUSED_TIMEOUT_S:
-                return
-            await asyncio.wait(self._settling, timeout=PAUSE_S)
-
     def _send_settlement(self, delivery: Delivery, is_done: bool, count_attempt: bool = True, delay: float = 0) -> None:
-        async def send(job: AsyncJob[bytes]) -> None:
-            await asyncio.sleep(0)  # lets the consumer begin its next take, so that both share a commit
-            try:
-                await (self._ack(delivery, job) if is_done else job.release(delay, count_attempt=count_attempt))
-            except Error as error:
-                if is_done:
-                    LOG.warning("raftkv: a task that is done may run again: %s", error)
-
-        if delivery.job and delivery.is_dead_letter:
+        if (job := delivery.job) is None:
+            return
+        if delivery.is_dead_letter:
             failure = delivery.failure
             reason = (
                 f"this worker cannot run it ({type(failure).__name__})" if failure else "a consumer has rejected it"
             )
-            self._move(delivery.job, attempts.set_aside(self._client, delivery.job, reason, failure))
-        elif delivery.job:
-            self._begin_settling(send(delivery.job))
-
-    def _move(self, job: AsyncJob[bytes], moving: Coroutine[Any, Any, None]) -> None:
-        async def move() -> None:
-            with suppress(Error):
-                try:
-                    await moving
-                finally:
-                    await job.release(count_attempt=False)  # if the job is still there, the next worker moves it
-
-        self._begin_settling(move())
-
-    def _begin_settling(self, coroutine: Coroutine[Any, Any, None]) -> None:
-        self._settling.add(task := asyncio.create_task(coroutine))
-        task.add_done_callback(self._end_settling)
-
-    def _on_refusal(self, queue: str, error: Error) -> bool:
-        self._refused[asyncio.current_task()] = queue
-        note_refusal(error)
-        return True
-
-    def _end_settling(self, task: asyncio.Task[None]) -> None:
-        self._settling.discard(task)
-        if self._refused.pop(task, None) is not None:
-            self._wake_capacity_waiters()
+            self._dispatcher.settle(job, internal.set_aside(job, reason, failure))
+        elif is_done:
+            self._dispatcher.settle(job, self._ack(delivery, job), is_ack=True)
+        else:
+            self._dispatcher.settle(job, job.release(delay, count_attempt=count_attempt))
 
     async def _ack(self, delivery: Delivery, job: AsyncJob[bytes]) -> None:
         self._unconfirmed[tag := f"{delivery.queue}/{job.id}"] = delivery.cluster_id, delivery.token
@@ -514,10 +402,15 @@ class Receiver:
             await asyncio.sleep(PAUSE_S)
         if name := pieces.name_of(job.value):
             # Delete the pieces together with the job, and only while the job is held: a cancelled job still needs them.
-            then = [Delete(prefix=self._broker.pieces_of(delivery.queue) + name.encode()), *attempts.deletions(job)]
-            await _retry(partial(despite_refusals, job, lambda: self._client.transaction(job, then)))
+            deletion = Delete(prefix=self._broker.pieces_of(delivery.queue) + name.encode())
+            await _retry(partial(internal.remove_with, job, deletion))
         await job.ack()
         self._unconfirmed.pop(tag, None)
+
+
+def _wait_for_right(error: Error) -> bool:
+    note_refusal(error)
+    return True
 
 
 async def _pause_if_refused(error: Error) -> bool:

@@ -26,7 +26,7 @@ from django.utils.json import normalize_json
 from django.utils.module_loading import import_string
 
 from raftkv import Client, Error, Job, Put, Queue, Unchanged
-from raftkv.client.internal import async_twin, cluster_of, repeat_refused
+from raftkv.client import internal
 from raftkv.contrib.common import (
     LOG,
     PAUSE_S,
@@ -44,7 +44,7 @@ from raftkv.contrib.common import (
 from raftkv.contrib.eviction import warn_of_eviction
 
 type Record = dict[str, Any]
-type Run = Callable[[Record, bool], None]
+type Run = Callable[[Record, bool], str | None]
 """A function that has the effect of `TaskBackend.run`, for example in another process."""
 _TIMES: Final = ("enqueued_at", "started_at", "last_attempted_at", "finished_at")
 _LONGEST_DELAY_S: Final = 3600
@@ -165,41 +165,35 @@ class TaskBackend(BaseTaskBackend):
         worker_id = uuid4().hex
 
         def on_refusal(error: Error) -> bool:
+            if not internal.cluster_of(self._client).search.origin:
+                return False  # the cluster has never accepted this worker, so its settings are probably wrong
             note_refusal(error)
             return not stop.is_set()
 
-        while job := self._take(queue_name, stop):
-            repeat_refused(async_twin(job), on_refusal)
+        def handle(job: Job[str]) -> None:
             try:
-                with job:
-                    self._do(job, worker_id, run or self._run)
-            except Error as error:
-                if not (is_outage(error) or is_refusal(error) or has_test_ended(error)):
-                    raise
+                self._do(job, worker_id, run or self._run)
+            except Exception as error:
+                if not (isinstance(error, Error) and (is_outage(error) or is_refusal(error) or has_test_ended(error))):
+                    raise internal.Crash(error) from None
                 LOG.warning("raftkv: task %s returns to its queue: %s", job.id, error)
+                with suppress(Error):
+                    internal.retry_later(job)
                 time.sleep(REFUSED_PAUSE_S if is_refusal(error) else PAUSE_S)
             after_task()
+
+        while not stop.is_set():
+            try:
+                internal.work(self._queue(queue_name), handle, stop, on_refusal, self._max_attempts)
+            except Error as error:
+                if not has_test_ended(error):
+                    raise
         connections.close_all()
 
     def leave_former_tests(self) -> None:
         """Under `raftkv_isolated`, make `work` move to the current test's cluster. Raises RuntimeError after the end of
         the session."""
         self._shared.close_former()
-
-    def _take(self, queue_name: str, stop: Stop) -> Job[str] | None:
-        """Take the next job, and wait out refusals. But raise a refusal if the cluster has never accepted this worker,
-        since its settings are then probably wrong."""
-        while not stop.is_set():
-            try:
-                return self._queue(queue_name).take(stop=stop, through_outages=True)
-            except Error as error:
-                if has_test_ended(error):
-                    continue
-                if not (is_refusal(error) and cluster_of(self._client).search.origin):
-                    raise
-                note_refusal(error)
-            time.sleep(REFUSED_PAUSE_S)
-        return None
 
     def _do(self, job: Job[str], worker_id: str, run: Run) -> None:
         entry = self._client.entry(self._key(job.id))
@@ -223,15 +217,20 @@ class TaskBackend(BaseTaskBackend):
                 # If the store refuses the updated record, run the task anyway, since a full store has to drain.
                 if error.code not in ("RESOURCE_EXHAUSTED", "INVALID_ARGUMENT"):
                     raise
-        run(record, has_attempts)
+        if reason := run(record, has_attempts):
+            # A worker with other code may be able to run the task, so it gets back its status and its attempts.
+            if (current := self._client.entry(entry.key)) and not json.loads(current.value)["finished_at"]:
+                self._client.transaction([job, Unchanged(current)], Put(entry.key, entry.value), reserve=1)
+            job.fail(reason)
 
-    def run(self, record: Record, has_attempts: bool) -> None:
-        """Run a task whose job another process holds, and store its result."""
+    def run(self, record: Record, has_attempts: bool) -> str | None:
+        """Run a task whose job another process holds, and store its result. If this process cannot load the task, this
+        only returns the reason."""
         # Let this process's client find the cluster first. After a restore, the task's own first call would fail.
         outlast_refusals(lambda: self._client.exists(self._key(record["id"])))
-        self._run(record, has_attempts)
+        return self._run(record, has_attempts)
 
-    def _run(self, record: Record, has_attempts: bool) -> None:
+    def _run(self, record: Record, has_attempts: bool) -> str | None:
         name = f"{record['task']}[{record['id']}]"
         began = time.monotonic()
         process = os.getpid()
@@ -249,6 +248,8 @@ class TaskBackend(BaseTaskBackend):
         except BaseException as error:
             if os.getpid() != process:  # the task has forked, and its child exits
                 raise
+            if result is None:
+                return f"this worker cannot load the task {record['task']} ({type(error).__name__}: {error})"
             LOG.exception("task %s failed after %.3f s", name, time.monotonic() - began)
             failure = {"status": "FAILED", "errors": [_error(error, "".join(format_exception(error)))]}
             # Call this within the `except` block, so that Django's log can show the current exception.
@@ -257,6 +258,7 @@ class TaskBackend(BaseTaskBackend):
             LOG.info("task %s succeeded in %.3f s", name, time.monotonic() - began)
             self._finish(record | {"status": "SUCCESSFUL", "return_value": value}, result)
         close_old_connections()
+        return None
 
     def _finish(self, record: Record, result: Any) -> None:
         record["finished_at"] = timezone.now().isoformat()
@@ -267,8 +269,7 @@ class TaskBackend(BaseTaskBackend):
         except Error as error:  # the result is too large, or the store is full
             LOG.error("raftkv: only the status of task %s can be stored: %s", record["id"], error)
             self._store_status(record, error)
-        if result is not None:
-            signals.task_finished.send_robust(type(self), task_result=self._result(record, result.task))
+        signals.task_finished.send_robust(type(self), task_result=self._result(record, result.task))
 
     def _store_end(self, record: Record) -> None:
         """Store the record of a finished task. A failure never replaces another worker's result: a worker that has lost

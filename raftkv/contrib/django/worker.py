@@ -38,7 +38,7 @@ _PR_SET_PDEATHSIG: Final = 1
 
 
 class _ChildEnded(Exception):
-    """The child has ended during a task. This exception leaves the job's `with` block, which returns the job."""
+    """The child has ended during a task. The job returns to its queue, and its attempt counts as a crash."""
 
 
 class _SharedFlag:
@@ -64,6 +64,7 @@ class Worker:
         self._failure = ""
         self._has_ended = False
         self._original_handlers = {number: signal.getsignal(number) for number in _SIGNALS}
+        self._start_method = multiprocessing.get_start_method(allow_none=True)
         self._forking = threading.local()
         self._pipes: list[Connection] = []
         """This process's ends of the pipes. A child closes those that it inherits: a pipe shows that its peer has ended
@@ -126,13 +127,12 @@ class Worker:
         return child, ours
 
     def _feed(self, child: BaseProcess, pipe: Connection) -> None:
-        def run(record: Record, has_attempts: bool) -> None:
+        def run(record: Record, has_attempts: bool) -> str | None:
             with suppress(EOFError, OSError):
                 pipe.send_bytes(json.dumps([record, has_attempts]).encode())
                 while child.is_alive():  # a process that C code has forked may keep the pipe open
                     if pipe.poll(1):
-                        pipe.recv_bytes()
-                        return
+                        return pipe.recv_bytes().decode(errors="replace") or None
             raise _ChildEnded
 
         with pipe:
@@ -143,6 +143,8 @@ class Worker:
                 self._stop.set()
 
     def _serve_in_child(self, *pipes: Connection) -> None:
+        # multiprocessing has made `fork`, with which it has started this process, the default for the tasks.
+        multiprocessing.set_start_method(self._start_method, force=True)
         self._close_pipes()
         self._pipes += pipes
         _ask_for_kill_with_parent()
@@ -155,9 +157,9 @@ class Worker:
     def _run_tasks(self, pipe: Connection, after_task: Callable[[], None]) -> None:
         with pipe, suppress(EOFError):
             while True:
-                self._tasks.run(*json.loads(pipe.recv_bytes()))
+                why_not_loaded = self._tasks.run(*json.loads(pipe.recv_bytes())) or ""
                 after_task()
-                pipe.send_bytes(b"done")
+                pipe.send_bytes(why_not_loaded.encode(errors="replace"))
         connections.close_all()
 
     def _close_pipes(self) -> None:

@@ -2,7 +2,7 @@
 
 from tests.harness.mutants.mutant import Mutant, one_change
 
-_BATCHES, _LOOP = "client/coordination/queues/batches.py", "client/coordination/queues/work_loop.py"
+_BATCHES, _ENGINE = "client/coordination/queues/batches.py", "client/coordination/queues/engine.py"
 
 
 def _of_prefetch(name: str, module: str, place: str, old: str, new: str, test: str) -> Mutant:
@@ -33,12 +33,12 @@ BATCHING = [
     ),
     _of_prefetch(
         "a job on a later attempt begins before its neighbours have returned",
-        *(_LOOP, "WorkLoop._take", "await self._await_settled()", "pass"),
+        *(_ENGINE, "Engine.next_job", "await self._await_settled()", "pass"),
         "test_job_on_a_later_attempt_is_held_alone",
     ),
     _of_prefetch(
         "later jobs overtake those that a slow batch returns",
-        *(_LOOP, "WorkLoop._take", "self._batch.was_cut_short()", "False"),
+        *(_ENGINE, "Engine.refill", "self.batch.was_cut_short()", "False"),
         "test_later_jobs_do_not_overtake_those_that_a_slow_batch_returns",
     ),
     _of_gathering(

@@ -2,6 +2,7 @@
 
 import asyncio
 import importlib
+import multiprocessing
 import os
 import pickle
 import select
@@ -12,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from datetime import timedelta
 from functools import partialmethod
+from unittest import mock
 from uuid import uuid4
 
 import django
@@ -514,6 +516,50 @@ def test_task_of_a_dead_worker_runs_again_until_its_attempts_are_used_up(jobs, w
     assert "2 workers have died" in result.errors[0].traceback
 
 
+@slow_test
+def test_task_that_kills_its_process_does_not_fail_its_neighbours(jobs, worker, tmp_path):
+    fuse, gate = Gate(tmp_path / "fuse"), Gate(tmp_path / "gate")
+    poison, neighbours = jobs.crash_after.enqueue(fuse.name), [jobs.wait.enqueue(gate.name) for _ in range(2)]
+    workers = [worker("default", "--threads", "3")]
+    wait_until(lambda: (fuse.runs, gate.runs) == (1, 2), "all tasks run")
+    fuse.open()
+    assert workers[0].process.wait(60) == 1
+    gate.open()
+
+    def are_finished():
+        if workers[-1].process.poll() is not None:
+            workers.append(worker("default", "--threads", "3"))
+        return all(each.refresh() or each.is_finished for each in (poison, *neighbours))
+
+    wait_until(are_finished, "all tasks have finished", 90)
+    assert [each.status for each in (poison, *neighbours)] == ["FAILED", "SUCCESSFUL", "SUCCESSFUL"]
+    assert "runs alone" in workers[1].output()
+
+
+def test_task_that_the_worker_does_not_know_is_set_aside_and_runs_after_a_retry(jobs, client, prefix, monkeypatch):
+    def work_once():
+        result.task.get_backend().work("default", stop := threading.Event(), stop.set)
+
+    result, queue = jobs.repeat.enqueue("a", 2), client.queue(f"{prefix}queues/default", "text")
+    with monkeypatch.context() as older:
+        older.delattr(jobs, "repeat")
+        work_once()
+    result.refresh()
+    assert (result.status, result.attempts, queue.count()) == ("READY", 0, 0)
+    assert "cannot load the task" in queue.failure(result.id).message
+    assert queue.retry(result.id)
+    work_once()
+    assert finished(result).return_value == "aa"
+
+
+@slow_test
+@pytest.mark.parametrize("chosen", ["", "spawn"])
+def test_task_has_the_start_method_of_its_project(jobs, worker, chosen):
+    worker("default", START_METHOD=chosen)
+    default = multiprocessing.get_all_start_methods()[0]
+    assert finished(jobs.start_method.enqueue()).return_value == (chosen or default)
+
+
 def test_doctor_names_a_hung_task_but_shows_no_value_of_another_job(jobs, client, prefix, monkeypatch):
     def finding():
         with queue.take():
@@ -657,9 +703,21 @@ def test_worker_keeps_a_result_until_its_certificate_and_its_rights_are_back(job
 def test_worker_repeats_a_refused_acknowledgement(jobs, tmp_path, monkeypatch):
     with application(tmp_path / "shop") as shop, override_settings(TASKS=tasks_setting(shop.url, "shop/")):
         backend, stop, refusal = jobs.double.enqueue(1).task.get_backend(), threading.Event(), ExitStack()
+        runs = mock.Mock()
         assert shop.root.queues()
         monkeypatch.setattr("raftkv.contrib.django.task_backend.note_refusal", lambda _: refusal.close())
-        backend.work("default", stop, stop.set, lambda *_: refusal.enter_context(shop.without_rights()))
+
+        def run(*_):
+            refusal.enter_context(shop.without_rights())
+            runs()
+
+        with ThreadPoolExecutor() as threads:
+            loop = threads.submit(backend.work, "default", stop, run=run)
+            try:
+                wait_until(lambda: not shop.root.queue("shop/queues/default").count(), "the job is acknowledged", 60)
+            finally:
+                stop.set()
+        assert (loop.result(), runs.call_count) == (None, 1)
         assert not any(stats.waiting or stats.running for stats in shop.root.queues().values())
 
 

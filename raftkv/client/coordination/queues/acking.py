@@ -73,36 +73,37 @@ async def _transact_acking(
     failure: list[Operation],
     reserve: int,
 ) -> Outcome:
-    if any(job._renewer.store is not store for job in jobs):
+    if any(job.ticket.store is not store for job in jobs):
         raise WrongType(f"a job must be acknowledged by the client that has taken it; {NOT_DONE}")
     for job in jobs:
         if job.holder().is_void():
-            job._ticket.raise_lost()
+            job.ticket.raise_lost()
     acked: list[AsyncJob[Any]] | None = None
     try:
         for job in jobs:
-            job._ticket.begin_transaction()
+            job.ticket.begin_transaction()
         outcome = await _send(store, jobs, conditions, success, failure, reserve)
         acked = [] if outcome is None else _jobs_in(success if outcome else failure)
         for job in acked:
-            job._note_acked()
+            job.is_settled = True
+            job.is_acked_in_transaction = True
     except NotApplied:
         acked = []
         raise
     finally:
         for job in jobs:
-            job._ticket.end_transaction(None if acked is None else job in acked)
+            job.ticket.end_transaction(None if acked is None else job in acked)
     if outcome is not None:
         return outcome
     if len(jobs) == 1:  # of several jobs, the lost one is not known
-        jobs[0]._ticket.raise_lost()
+        jobs[0].ticket.raise_lost()
     raise NotHeld._because("lost: a job's lease has ended, or the job was deleted", NOT_DONE, "FAILED_PRECONDITION")
 
 
 def _is_as_taken(job: AsyncJob[Any]) -> rpc.Compare:
     """Return the comparison that the job has been neither deleted nor replaced. Its hold outlasts a plain deletion,
     but the next job of its ordering key may then have run."""
-    return rpc.Compare(key=job.queue + JOBS + job._job.id, target=rpc.Compare.MOD, mod_revision=job._ticket.revision)
+    return rpc.Compare(key=job.key_under(JOBS), target=rpc.Compare.MOD, mod_revision=job.ticket.revision)
 
 
 async def _send(
@@ -116,7 +117,7 @@ async def _send(
     """Send the transaction. Returns None if nothing was applied, because one of the jobs is no longer held."""
     guards, tickets = with_holds([*conditions, *jobs])
     unchanged = [*map(_is_as_taken, jobs)]
-    holds = [compare for job in jobs for compare in job._ticket.conditions()] + unchanged
+    holds = [compare for job in jobs for compare in job.ticket.conditions()] + unchanged
     while True:
         request, timed = transaction_request(guards, success, [Guarded(holds, failure)] if conditions else ())
         request.compare.extend(unchanged)

@@ -1,4 +1,4 @@
-"""The jobs that a worker's loop (work_loop.py) has taken with one request. Without `prefetch`, that is one job.
+"""The jobs that the engine (engine.py) has taken with one request. Without `prefetch`, that is one job.
 
 Two rules keep prefetching from harming other workers and other jobs:
 
@@ -9,7 +9,7 @@ Two rules keep prefetching from harming other workers and other jobs:
 """
 
 from collections import deque
-from typing import Any, Final
+from typing import Final
 
 from raftkv.client.arguments import check_type
 from raftkv.client.coordination.holds.leases import LeaseRenewer
@@ -33,15 +33,15 @@ def checked_prefetch(prefetch: int, max_attempts: int) -> int:
     return 1 if max_attempts == 1 else prefetch  # a killed worker would use up the only attempt of jobs that never ran
 
 
-class Batch[J: AsyncJob[Any]]:
+class Batch[V]:
     """The loop and the background thread share `waiting` and `finished`. The one that removes a job settles it."""
 
     def __init__(self, renewer: LeaseRenewer) -> None:
         self._renewer = renewer
-        self.jobs: list[J] = []
+        self.jobs: list[AsyncJob[V]] = []
         """All jobs, from before they are taken, so that the loop finds each of them after an interrupt."""
-        self.waiting: deque[J] = deque()
-        self.finished: deque[J] = deque()
+        self.waiting: deque[AsyncJob[V]] = deque()
+        self.finished: deque[AsyncJob[V]] = deque()
         self._size = 0
         """How many jobs were to run when the first one began."""
         self._started = 0
@@ -58,7 +58,7 @@ class Batch[J: AsyncJob[Any]]:
                 self.waiting.pop().give_back()
         return position is not None
 
-    def next_job(self) -> J | None:
+    def next_job(self) -> AsyncJob[V] | None:
         """Return the next job that may begin, if there is one."""
         while job := _pop(self.waiting):
             # The time is checked here too: after a pause of the process, this may run before the background thread.
@@ -77,7 +77,7 @@ class Batch[J: AsyncJob[Any]]:
         """Whether jobs have been returned since the first one began. Call this when there is no next job."""
         return self._started < self._size
 
-    def end(self) -> list[J]:
+    def end(self) -> list[AsyncJob[V]]:
         """Return the waiting jobs to the queue. The result has the finished jobs, which the caller acknowledges."""
         self._renewer.later.pop(self._settle_in_background, None)
         while job := _pop(self.waiting):
@@ -88,7 +88,9 @@ class Batch[J: AsyncJob[Any]]:
         return finished
 
     def next_size(self, largest: int) -> int:
-        """Return how many jobs the next batch should have."""
+        """Return how many jobs to take together with the acknowledgements of this batch."""
+        if not (self.finished or any(job.is_acked_in_transaction for job in self.jobs)):
+            return 0
         if largest == 1 or self._has_retry:  # jobs that have failed together return together
             return 1
         seconds = now() - self._began
@@ -100,7 +102,7 @@ class Batch[J: AsyncJob[Any]]:
             job.give_back()  # which acknowledges a finished job
 
 
-def _pop[J: AsyncJob[Any]](jobs: deque[J]) -> J | None:
+def _pop[V](jobs: deque[AsyncJob[V]]) -> AsyncJob[V] | None:
     """Remove and return the first job, while another thread may do the same.
 
     A generator would not do: if its consumer leaves early, an interrupt during its finalization is swallowed."""

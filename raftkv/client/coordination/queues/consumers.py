@@ -5,8 +5,7 @@ from typing import Any, overload
 
 from raftkv.client.arguments import Seconds, as_bytes, checked_name
 from raftkv.client.coordination.holds.leases import OnLost
-from raftkv.client.coordination.holds.tickets import Stop, checked_stop
-from raftkv.client.coordination.queues.checked_job import CheckedJob
+from raftkv.client.coordination.holds.waiting import Stop, checked_stop
 from raftkv.client.coordination.queues.jobs import AsyncJob, Job, Jobs, check_parts, checked_queue_name
 from raftkv.client.coordination.queues.selection import NamedQueues, QueuesByPrefix, QueueSelector
 from raftkv.client.coordination.queues.work_loop import WorkLoop
@@ -44,6 +43,11 @@ class AsyncConsumer[V]:
     def __init__(self, jobs: Jobs[V]) -> None:
         self._jobs = jobs
 
+    @property
+    def shared(self) -> Jobs[V]:
+        """What the library's own modules need of this queue or group."""
+        return self._jobs
+
     @overload
     async def take(
         self, timeout: None = None, on_lost: OnLost | None = None, *, stop: None = None, through_outages: bool = False
@@ -68,7 +72,7 @@ class AsyncConsumer[V]:
         through_outages: bool = False,
     ) -> AsyncJob[V] | None:
         """As `Queue.take`."""
-        job = CheckedJob(self._jobs, on_lost, through_outages)
+        job = AsyncJob(self._jobs, on_lost, through_outages)
         return job if await job.take(None, True, timeout, stop=checked_stop(stop)) else None
 
     async def work(
@@ -125,8 +129,13 @@ class Consumer[A: AsyncConsumer[Any], V](Blocking[A]):
         after `stop` is set. The worker then keeps the job through an outage of any length. In a network partition,
         however, it does not learn that another worker has taken the job.
         """
-        job = Job(self._portal, CheckedJob(self._twin._jobs, on_lost, through_outages))
-        return job if job._acquiring(job._twin.take(None, True, timeout, stop=checked_stop(stop))) else None
+        job = AsyncJob(self._twin.shared, on_lost, through_outages)
+        try:
+            is_held = self._portal.call(job.take(None, True, timeout, stop=checked_stop(stop)))
+            return Job(self._portal, job) if is_held else None
+        except BaseException:  # an interrupt may come after the coroutine has ended
+            job.ticket.close()
+            raise
 
     def work(
         self,
@@ -151,9 +160,9 @@ class Consumer[A: AsyncConsumer[Any], V](Blocking[A]):
         `work` returns the job, which has used an attempt. It then passes the exception on, even if the handler's
         cleanup fails.
 
-        A job whose worker has died in two attempts in a row, or just before its last attempt, runs alone. The process's
-        other loops get 30 seconds to finish their jobs, and then pause for up to 30 seconds. No two such jobs ever run
-        in one process at once. A cancellation or an interrupt of the handler counts as a death.
+        A job whose worker has died in two attempts in a row, or just before its last attempt, is quarantined: it runs
+        alone. The process's other loops pause for up to 10 seconds, of which the job waits up to 5 for their running
+        jobs. No two such jobs ever run in one process at once. A cancellation or an interrupt is no death.
 
         With `prefetch`, from 1 to 1000, one request acknowledges and takes up to that many jobs, but only as many as
         the handler finishes in about 20 ms. If the handler then takes longer than 0.2 seconds, the finished jobs are
@@ -162,9 +171,10 @@ class Consumer[A: AsyncConsumer[Any], V](Blocking[A]):
         handled alone, and with `max_attempts=1` nothing is prefetched.
 
         An `AsyncQueue` awaits the handler's result if it is awaitable, and runs each job in a task of its own. If you
-        cancel `work`, the handler is cancelled once, and keeps its job until it has cleaned up.
+        cancel `work`, the handler is cancelled once, and keeps its job until it has cleaned up. The handler is also
+        cancelled when its job is lost, and `work` then goes on. A blocking handler has to look at `job.lost`.
         """
-        WorkLoop(self._twin._jobs, stop, through_outages, prefetch).run_blocking(handler, self._portal)
+        WorkLoop(self._twin.shared, stop, through_outages, prefetch).run_blocking(handler, self._portal)
 
 
 class QueueGroup[V](Consumer[AsyncQueueGroup[V], V]):

@@ -1,18 +1,20 @@
-"""Counts how often in a row a job's worker has died, so that `work` can isolate the job (isolation.py).
+"""Counts how often in a row a job's worker has died, so that the engine can quarantine the job (quarantine.py).
 
-The cluster counts a job's attempts, but does not say how they have ended. So `work` keeps a marker for a job that it
-retries: the number of the first attempt that no worker is known to have survived. It deletes the marker when the
-handler has returned or failed. A first attempt gets no marker, which would double the cost of every job. It is instead
-presumed to have ended in a crash.
+The cluster counts a job's attempts, but does not say how they have ended. So a job that is retried has a marker: the
+number of the first attempt that no worker is known to have survived. The worker deletes the marker when the handler has
+returned, has failed or was interrupted. A first attempt gets no marker, which would double the cost of every job. It is
+instead presumed to have ended in a crash.
 
 A marker is only advisory, so no error about one fails a job.
 """
 
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
-from raftkv.client.coordination.queues.jobs import AsyncJob
+from raftkv.client.coordination.holds.leases import LeaseRenewer
+from raftkv.client.coordination.queues.job_ticket import JobTicket
 from raftkv.client.errors import Error
+from raftkv.client.guards import unguarded
 from raftkv.client.keys.transactions import Put, transaction_request
 from raftkv.common.protocol import signatures as ops
 from raftkv.common.protocol.operations import Code, encode_arguments
@@ -24,40 +26,54 @@ _TTL_S: Final = 7 * 24 * 3600
 """A marker outlives its job if the job is cancelled, or is set aside after a crash."""
 
 
-async def count_crashes(job: AsyncJob[Any]) -> int:
-    """Return how many attempts just before this one have ended in a crash, and make sure that this one will count too.
-    The job must be on a later attempt."""
-    store = job._renewer.store
-    key = _key(job)
-    deadline = _deadline(job)
-    first = 1 if job.attempts == 2 else job.attempts
-    with suppress(Error):
-        for marker in (await store.range(rpc.RangeRequest(key=key), deadline)).kvs:
-            with suppress(ValueError):
-                if 0 < (marked := int(marker.value)) <= job.attempts:  # else it is that of an earlier job with this id
-                    return job.attempts - marked
-        request, timed = transaction_request((), Put(key, b"%d" % first, ttl=_TTL_S), ())
-        request.reserve = 1  # the backlog behind a crashing worker may have filled the store
-        await store.transact_with_ttls(request, timed, deadline)
-    return job.attempts - first
+class CrashMarker:
+    """The marker of a job during one attempt. It does not keep the ticket, since the ticket's lease keeps it."""
 
+    _has_noted_survival = False
 
-async def note_survival(job: AsyncJob[Any], next_attempt: int | None) -> None:
-    """Record that the worker has survived this attempt. `next_attempt` is None if the job is not being returned."""
-    store = job._renewer.store
-    with suppress(Error):
-        if next_attempt == job._jobs.max_attempts == 2:
-            # One presumed crash is enough to isolate a job's last attempt, so the next worker has to know better.
-            await store.apply(*encode_arguments(ops.SetWithTtl(_key(job), b"2", _TTL_S)), _deadline(job))
-        elif job.attempts > 1:
-            await store.apply(Code.DELETE, _key(job), b"", b"", _deadline(job))
+    def __init__(self, renewer: LeaseRenewer, ticket: JobTicket, max_attempts: int) -> None:
+        self._renewer = renewer
+        self._key = ticket.queue + CRASH_MARKERS + ticket.job.id
+        self._attempt = ticket.job.attempts
+        self._max_attempts = max_attempts
+        self._lease_ttl = ticket.lease.ttl
 
+    async def count_crashes(self) -> int:
+        """Return how many attempts just before this one have ended in a crash, and make sure that this one will count
+        too. The job must be on a later attempt."""
+        store = self._renewer.store
+        deadline = self._deadline()
+        first = 1 if self._attempt == 2 else self._attempt
+        with suppress(Error), unguarded():
+            for marker in (await store.range(rpc.RangeRequest(key=self._key), deadline)).kvs:
+                with suppress(ValueError):
+                    if 0 < (marked := int(marker.value)) <= self._attempt:  # else an earlier job had this id
+                        return self._attempt - marked
+            request, timed = transaction_request((), Put(self._key, b"%d" % first, ttl=_TTL_S), ())
+            request.reserve = 1  # the backlog behind a crashing worker may have filled the store
+            await store.transact_with_ttls(request, timed, deadline)
+        return self._attempt - first
 
-def _key(job: AsyncJob[Any]) -> bytes:
-    return job.queue + CRASH_MARKERS + job._job.id
+    async def note_survival(self, next_attempt: int | None = None) -> None:
+        """Record once that the handler has ended. `next_attempt` is None if the job is not being returned."""
+        if not self._has_noted_survival:
+            self._has_noted_survival = True
+            # One presumed crash is enough to quarantine a job's last attempt, so the next worker has to know better.
+            await self._write(refutes_presumption=next_attempt == self._max_attempts == 2)
 
+    async def note_interrupt(self) -> None:
+        """Record that an interrupt, a cancellation or the client's `close` returns the job, which is no crash."""
+        await self._write(refutes_presumption=self._attempt == 1 and self._max_attempts != 1)
 
-def _deadline(job: AsyncJob[Any]) -> float:
-    """Leave the job's lease enough time for the write that follows, even if the client has no timeout."""
-    renewer = job._renewer
-    return monotonic() + renewer.release_timeout(min(renewer.store.timeout, job._ticket.lease.ttl / 2))
+    async def _write(self, refutes_presumption: bool) -> None:
+        store = self._renewer.store
+        with suppress(Error), unguarded():
+            if refutes_presumption:
+                await store.apply(*encode_arguments(ops.SetWithTtl(self._key, b"2", _TTL_S)), self._deadline())
+            elif self._attempt > 1:
+                await store.apply(Code.DELETE, self._key, b"", b"", self._deadline())
+
+    def _deadline(self) -> float:
+        """Leave the job's lease enough time for the write that follows, even if the client has no timeout."""
+        renewer = self._renewer
+        return monotonic() + renewer.release_timeout(min(renewer.store.timeout, self._lease_ttl / 2))

@@ -62,7 +62,7 @@ class JobTicket(Ticket):
 
     _is_for_job = True
     job = _NO_JOB
-    isolation: Gate | None = None
+    quarantine: Gate | None = None
     on_refusal: Callable[[Error], bool] | None = None
     """A hook for the adapters. It gets the error if the write that settles a job is refused for lack of a login or a
     right, and returns whether to repeat the write."""
@@ -107,7 +107,7 @@ class JobTicket(Ticket):
 
     async def _take(self, waiter: Waiter, waits: bool) -> bool:
         while not self._jobs.seems_empty or await self._has_job(waiter, waits):
-            while self.isolation is not None and not self.isolation.mark_busy():
+            while self.quarantine is not None and not self.quarantine.mark_busy():
                 waiter.time_left()  # raises after `stop` or `close`
                 await sleep(POLL_S)
             if self._accept(await self._request(waiter)):
@@ -142,8 +142,8 @@ class JobTicket(Ticket):
         """Ask the leader whether there may be a job to take. With `waits`, wait until there may be one."""
         if not waits:
             return bool((await waiter.ask(self._jobs.selector.wait_request())).revision)
-        if self.isolation is not None:
-            self.isolation.mark_idle()
+        if self.quarantine is not None:
+            self.quarantine.mark_idle()
         await waiter.wait_at_leader(self._jobs.selector.wait_request(), self.lease)
         return True
 

@@ -11,7 +11,7 @@ from contextvars import Context
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
-import raftkv.client.coordination.queues.isolation
+import raftkv.client.coordination.queues.quarantine
 import raftkv.client.discovery.cluster
 import raftkv.client.discovery.search
 import raftkv.client.pipeline.driver
@@ -63,8 +63,8 @@ def client_surroundings(world: World) -> Iterator[None]:
     changes += [(module, "random", randomness) for module in modules if hasattr(module, "random")]
     changes += [
         (raftkv.client.runtime.clock, "_read", lambda: present().clock.with_suspends()),
-        (raftkv.client.coordination.queues.isolation, "_BY_FORKS", {}),
-        (raftkv.client.coordination.queues.isolation, "forks", present),  # each simulated process has its own loops
+        (raftkv.client.coordination.queues.quarantine, "_BY_FORKS", {}),
+        (raftkv.client.coordination.queues.quarantine, "forks", present),  # each simulated process has its own loops
         (raftkv.client.discovery.cluster, "Worker", ClientThread),
         (raftkv.client.runtime.background, "Worker", ClientThread),
         (raftkv.client.discovery.search, "avoid", lambda _: None),  # a simulated name has one address

@@ -19,7 +19,7 @@ import pytest
 
 from raftkv import AsyncClient, Client, Error
 from raftkv.client.coordination.holds import leases
-from raftkv.client.coordination.queues import batches, jobs, work_loop
+from raftkv.client.coordination.queues import batches, engine, jobs
 from raftkv.testing import RaftCluster
 from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import wait_until
@@ -105,7 +105,7 @@ class Cell:
 def cell(request, lone, monkeypatch):
     if request.param == "up":  # a busy machine may need more than a second
         monkeypatch.setattr(leases, "_CLOSE_S", 30.0)
-        monkeypatch.setattr(work_loop, "_CLEANUP_S", 30.0)
+        monkeypatch.setattr(engine, "_CLEANUP_S", 30.0)
     monkeypatch.setattr(batches, "_BATCH_S", FOR_EVER)
     former_handler = signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     yield Cell(lone, request.param)

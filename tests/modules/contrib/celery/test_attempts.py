@@ -9,8 +9,7 @@ from kombu import Connection, Queue
 
 from benchmarks.celery_tasks import fill
 from raftkv import AsyncClient, OutcomeUnknown
-from raftkv.client.internal import repeat_refused
-from raftkv.contrib.celery.attempts import JOBS, move_to_end
+from raftkv.client.internal import JOBS, move_to_end
 from tests.modules.contrib.celery.conftest import jobs
 from tests.modules.contrib.programs.gates import Gate
 from tests.support.long_tests import slow_test
@@ -116,10 +115,11 @@ def test_move_is_not_repeated_if_only_its_retry_was_refused(url, client, prefix,
     async def move():
         async with AsyncClient(url) as own:
             await (queue := own.queue(prefix + "own", (bytes, bytes))).put(b"task")
-            repeat_refused(job := await queue.take(), lambda _: True)
+            job = await queue.take()
+            job.ticket.on_refusal = lambda _: True
             monkeypatch.setattr(AsyncClient, "transaction", apply_and_lose_the_response)
             with suppress(OutcomeUnknown):
-                await move_to_end(own, job)
+                await move_to_end(job)
 
     transaction = AsyncClient.transaction
     asyncio.run(move())

@@ -53,6 +53,17 @@ def crash():
 
 
 @task
+def crash_after(gate):
+    pass_gate(gate)
+    os._exit(7)
+
+
+@task
+def start_method():
+    return multiprocessing.get_start_method()
+
+
+@task
 def keep_gil(fifo):
     """Until a byte arrives."""
     with open(fifo, "rb") as file:

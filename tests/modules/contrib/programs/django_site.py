@@ -1,10 +1,14 @@
 """The settings of a Django project."""
 
+import multiprocessing
 import os
 
 TTL = 3
 INSTALLED_APPS = ["raftkv.contrib.django"]
 SECRET_KEY = "for tests"
+
+if method := os.environ.get("START_METHOD"):
+    multiprocessing.set_start_method(method)
 
 
 def tasks_setting(url, prefix):

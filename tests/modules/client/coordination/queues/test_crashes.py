@@ -1,15 +1,17 @@
-"""How `work` isolates the jobs whose workers have died. tests/modules/client/programs has workers that really die."""
+"""How `work` quarantines jobs whose workers have died. tests/modules/client/programs has workers that really die."""
 
 import asyncio
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from unittest import mock
 
 import pytest
 
 from raftkv import AsyncClient
-from raftkv.client.coordination.queues import isolation, jobs
+from raftkv.client.coordination.queues import engine, jobs, quarantine
+from raftkv.client.coordination.queues.crashes import CrashMarker
 from tests.modules.client.coordination.queues.test_work_loop import Handler, filled, name  # noqa: F401
 from tests.support.processes import wait_until
 
@@ -18,8 +20,18 @@ from tests.support.processes import wait_until
 LOOPS = 4
 
 
+def as_crashes():
+    """Make an interrupted worker leave no note, like one that has died."""
+    return mock.patch.object(CrashMarker, "note_interrupt", mock.AsyncMock())
+
+
 async def crash(addresses, name, times):
-    """End an attempt of all jobs as a crash does: their handlers neither return nor fail."""
+    with as_crashes():
+        await interrupt(addresses, name, times)
+
+
+async def interrupt(addresses, name, times, closes_first=False):
+    """End an attempt of all jobs by cancelling their loops, before or after the client is closed."""
     for _ in range(times):
         async with AsyncClient(addresses) as client:
             begun = asyncio.Semaphore(0)
@@ -31,6 +43,8 @@ async def crash(addresses, name, times):
             loops = [asyncio.create_task(client.queue(name).work(hang)) for _ in range(LOOPS)]
             for _ in loops:
                 await begun.acquire()
+            if closes_first:
+                await client.close()
             for loop in loops:
                 loop.cancel()
             await asyncio.wait(loops)
@@ -65,15 +79,41 @@ def test_suspect_is_the_only_job_that_its_process_holds(addresses, client, name,
 
 
 @pytest.mark.parametrize("max_attempts", [None, 3])
-def test_single_crash_isolates_no_job(addresses, client, name, max_attempts):
+def test_single_crash_quarantines_no_job(addresses, client, name, max_attempts):
     filled(client, name, LOOPS)
     asyncio.run(crash(addresses, name, 1))
     drain(client, name, handler := meet(), max_attempts=max_attempts)
     assert sorted(handler.seen) == [(number, 2) for number in range(LOOPS)]
 
 
+@pytest.mark.parametrize("closes_first", [False, True])
+@pytest.mark.parametrize(("interrupts", "crashes", "max_attempts"), [(3, 0, None), (1, 0, 2), (1, 1, None)])
+def test_interrupt_is_no_crash(addresses, client, name, closes_first, interrupts, crashes, max_attempts):
+    filled(client, name, LOOPS)
+    asyncio.run(interrupt(addresses, name, interrupts, closes_first))
+    asyncio.run(crash(addresses, name, crashes))
+    drain(client, name, handler := meet(), max_attempts=max_attempts)
+    assert sorted(handler.seen) == [(number, interrupts + crashes + 1) for number in range(LOOPS)]
+    assert client.keys(name) == []
+
+
+def test_loop_pauses_for_at_most_ten_seconds_however_many_suspects_follow(monkeypatch):
+    def at(seconds):
+        monkeypatch.setattr(quarantine, "now", lambda: seconds)
+
+    monkeypatch.setattr(quarantine, "_BY_FORKS", {})
+    suspects, other = quarantine.Quarantine(), quarantine.Quarantine()
+    for seconds in (0, 4, 8):
+        at(seconds)
+        suspects.end()
+        assert suspects.begin()
+        assert not other.mark_busy()
+    at(10)
+    assert other.mark_busy()
+
+
 @pytest.mark.parametrize("max_attempts", [2, 4])
-def test_ordinary_failures_isolate_no_job(client, name, monkeypatch, max_attempts):
+def test_ordinary_failures_quarantine_no_job(client, name, monkeypatch, max_attempts):
     monkeypatch.setattr(jobs, "_RETRY_DELAYS_S", (0,))
     queue, last = filled(client, name, LOOPS), meet()
     drain(client, name, lambda job: last(job) if job.attempts == max_attempts else 1 / 0, max_attempts=max_attempts)
@@ -92,19 +132,19 @@ def test_suspect_that_waits_for_another_job_does_not_pause_the_other_loops_for_e
 
     queue, done = filled(client, name, LOOPS), threading.Event()
     asyncio.run(crash(addresses, name, 2))
-    monkeypatch.setattr(isolation, "_PAUSE_S", 0.5)
-    monkeypatch.setattr("raftkv.client.coordination.queues.work_loop._SUSPECT_DELAY_S", 1)
+    monkeypatch.setattr(quarantine, "_PAUSE_S", 0.5)
+    monkeypatch.setattr(engine, "_SUSPECT_DELAY_S", 1)
     drain(client, name, handler := Handler(None, handle))
     assert sorted(attempts for _, attempts in handler.seen) == [1, 3, 3, 3, 3]
 
 
-def test_restarted_worker_puts_off_a_job_that_has_crashed_in_isolation(client, name, monkeypatch):
+def test_restarted_worker_puts_off_a_job_that_has_crashed_in_quarantine(client, name, monkeypatch):
     monkeypatch.setattr(jobs, "_RETRY_DELAYS_S", (600,))
     queue = filled(client, name, 2)
     for _ in range(3):
-        with suppress(SystemExit):
+        with as_crashes(), suppress(SystemExit):
             queue.work(lambda _: sys.exit())
-    monkeypatch.setattr(isolation, "_BY_FORKS", {})
+    monkeypatch.setattr(quarantine, "_BY_FORKS", {})
     handler = Handler(1)
     queue.work(handler, stop=handler.stop)
     assert (handler.seen, queue.stats().delayed) == ([(1, 1)], 1)

@@ -8,9 +8,9 @@ from uuid import uuid4
 
 import pytest
 
-from raftkv import AsyncClient, Client, NotApplied, WrongType
+from raftkv import AsyncClient, Client, NotApplied, NotHeld, WrongType
 from raftkv.client.coordination.holds import leases
-from raftkv.client.coordination.queues import job_ticket, jobs, work_loop
+from raftkv.client.coordination.queues import engine, job_ticket, jobs
 from raftkv.client.coordination.queues.jobs import AsyncJob
 from raftkv.client.store import RemoteStore
 from raftkv.common.protocol.operations import Code
@@ -21,7 +21,7 @@ from tests.support.processes import Cluster, wait_until
 
 @pytest.fixture(autouse=True)
 def tolerate_a_busy_machine(monkeypatch):
-    monkeypatch.setattr(work_loop, "_CLEANUP_S", 10.0)
+    monkeypatch.setattr(engine, "_CLEANUP_S", 10.0)
 
 
 @pytest.fixture
@@ -451,7 +451,7 @@ def test_job_is_acknowledged_after_its_lease_has_run_out_only_if_it_was_finished
         return await job_ticket.ack_and_take(store, finished, new)
 
     handler = Handler(None, handle)
-    monkeypatch.setattr(work_loop, "ack_and_take", run_out_first)
+    monkeypatch.setattr(engine, "ack_and_take", run_out_first)
     with Cluster(tmp_path, 1, is_forked=True) as nodes, ThreadPoolExecutor() as threads, ExitStack() as stack:
         nodes.start()
         with nodes.client(timeout=30) as other, nodes.client(timeout=1) as client:
@@ -462,3 +462,36 @@ def test_job_is_acknowledged_after_its_lease_has_run_out_only_if_it_was_finished
             nodes.start()
             wait_until(lambda: not queue.count(), "the job is acknowledged", 60)
     assert handler.seen == ([(0, 1)] if is_in_time else [(0, 1), (0, 2)])
+
+
+@pytest.mark.parametrize("swallows", [False, True])
+async def test_async_handler_is_cancelled_when_its_job_is_lost_and_the_loop_goes_on(addresses, name, queue, swallows):
+    async def handle(job):
+        if (job.value, job.attempts) == (0, 1):
+            try:
+                await client.delete(f"{name}/.taken/{job.id}")
+                await asyncio.Event().wait()
+            except asyncio.CancelledError:
+                cancelled.append(job.lost.is_set())
+                if not swallows:
+                    raise
+
+    cancelled, handler = [], Handler(4, handle)
+    async with AsyncClient(addresses) as client:
+        await asyncio.wait_for(client.queue(name).work(handler, stop=handler.stop), 60)
+    assert cancelled == [True]
+    assert sorted(handler.seen) == [(0, 1), (0, 2), (1, 1), (2, 1)]
+    assert queue.count() == 0
+
+
+async def test_async_handler_that_has_settled_its_job_is_not_cancelled(addresses, name, queue):
+    async def handle(job):
+        await client.delete(f"{name}/.taken/{job.id}")
+        with pytest.raises(NotHeld):
+            await job.ack()
+        ends.append(await client.exists(name))
+
+    ends, handler = [], Handler(1, handle)
+    async with AsyncClient(addresses) as client:
+        await client.queue(name).work(handler, stop=handler.stop)
+    assert ends == [False]

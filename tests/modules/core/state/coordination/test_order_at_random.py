@@ -110,10 +110,10 @@ class World:
         if not self.workers:
             return
         job, lease, revision = self.workers.pop(self.draw.randrange(len(self.workers)))
-        hold = SimpleNamespace(key=NAME + TAKEN + job.id, revision=revision)
-        acking = AckJob(SimpleNamespace(queue=NAME, _job=job, _ticket=hold))
-        is_held = [rpc.Compare(key=hold.key, target=rpc.Compare.CREATE, create_revision=revision)]
-        is_held.append(rpc.Compare(key=hold.key, target=rpc.Compare.LEASE, lease=lease))
+        hold = NAME + TAKEN + job.id
+        acking = AckJob(SimpleNamespace(key_under=lambda part: NAME + part + job.id))
+        is_held = [rpc.Compare(key=hold, target=rpc.Compare.CREATE, create_revision=revision)]
+        is_held.append(rpc.Compare(key=hold, target=rpc.Compare.LEASE, lease=lease))
         assert self.transact([Put(b"effects/" + job.id, ""), acking], is_held) == (job.lease == lease)
         if job.lease == lease:
             assert not job.key or job is next(each for each in self.jobs if each.key == job.key)
