@@ -329,7 +329,7 @@ async def test_close_fails_the_calls_of_other_tasks(cluster: FakeCluster) -> Non
     client = AsyncClient(cluster.addresses)
     await client.set("key", "0")
     has_arrived = script(cluster, hang_undone, hang_undone)
-    calls = [asyncio.create_task(client.set("key", "1")), asyncio.create_task(client.get("key"))]
+    calls = [asyncio.create_task(client.set("key", "1")), asyncio.create_task(client.get("other"))]
     await until(has_arrived, "both have been sent")
     await client.close()
     write, read = await asyncio.gather(*calls, return_exceptions=True)
