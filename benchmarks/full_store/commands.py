@@ -78,6 +78,7 @@ _SMALL: Final[dict[str, Call]] = {
     "QUEUES": _lines("QUEUES", "QUEUES shop/backlog"),
     "JOBS": _lines("JOBS shop/backlog --limit 10"),
     "PAUSE, RESUME": _lines("PAUSE shop/backlog", "RESUME shop/backlog"),
+    "LIMIT": _lines("LIMIT shop/backlog --running 4 --per-second 50", "LIMIT shop/backlog --none"),
     "ENQUEUE, CANCEL": _lines("ENQUEUE shop/backlog 1 --id a", "CANCEL shop/backlog a"),
     "CANCEL: by force": lambda shop: _run(shop, f"CANCEL shop/backlog {shop.backlog.put(1)} --force"),
     "FAILED: ten": _lines("FAILED shop/backlog --limit 10"),

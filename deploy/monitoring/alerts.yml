@@ -397,9 +397,12 @@ groups:
           description: >-
             Report it with the lines of the node's log that contain "a call has failed".
 
-      # Workers that keep up take a job within seconds. Raise the limit for queues that are meant to have a backlog.
+      # Workers that keep up take a job within seconds. Raise the threshold for queues that are meant to have a backlog.
+      # A queue that is at one of its own limits does not lack workers.
       - alert: RaftkvJobsWait
-        expr: max by (job, queue) (raftkv_queue_oldest_age_seconds{job=~"raftkv.*"}) > 900
+        expr: >-
+          max by (job, queue) (raftkv_queue_oldest_age_seconds{job=~"raftkv.*"}) > 900
+          unless max by (job, queue) (raftkv_queue_at_limit{job=~"raftkv.*", queue!="(others)"}) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -419,7 +422,8 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: {{ $value }} jobs wait in {{ $labels.queue }}, and their number grows"
           description: >-
-            Start more workers, or slow the producers down. A quota keeps the queue from filling the store.
+            Slow the producers down, or start more workers. If the command QUEUES shows limits, these may have to be
+            raised instead. A quota keeps the queue from filling the store.
 
       # A failed job has used up its attempts, and stays until somebody retries or deletes it.
       - alert: RaftkvJobsFailed
@@ -443,7 +447,7 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: {{ $value }} jobs have expired within ten minutes"
           description: >-
-            Their queue has no workers, or too few. `raftkv doctor` names the queue.
+            Their queue has too few workers, or limits that are too low. `raftkv doctor` names the queue.
 
       # Restarts of workers cost a job an attempt or two. Raise the limit for queues whose workers retry for long.
       - alert: RaftkvJobKeepsReturning

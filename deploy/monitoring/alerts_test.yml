@@ -655,6 +655,22 @@ tests:
         exp_samples:
           - { labels: '{alertname="RaftkvJobsWait"}', value: 1 }
 
+  # A queue is at its limit, and then loses its workers.
+  - interval: 1m
+    input_series:
+      - series: 'raftkv_queue_oldest_age_seconds{job="raftkv",queue="mail"}'
+        values: '0+60x40'
+      - series: 'raftkv_queue_at_limit{job="raftkv",queue="mail"}'
+        values: '1x30 0x10'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 38m
+        exp_samples:
+          - { labels: '{alertname="RaftkvJobsWait"}', value: 1 }
+
   # A backlog shrinks, and then grows.
   - interval: 1m
     input_series:

@@ -425,7 +425,7 @@ class QueuesRequest(_message.Message):
 class QueuesResponse(_message.Message):
     __slots__ = ("queues",)
     class Queue(_message.Message):
-        __slots__ = ("name", "waiting", "running", "delayed", "failed", "oldest_age_ms", "health", "is_paused", "ready")
+        __slots__ = ("name", "waiting", "running", "delayed", "failed", "oldest_age_ms", "health", "is_paused", "ready", "running_limit", "rate_limit")
         NAME_FIELD_NUMBER: _ClassVar[int]
         WAITING_FIELD_NUMBER: _ClassVar[int]
         RUNNING_FIELD_NUMBER: _ClassVar[int]
@@ -435,6 +435,8 @@ class QueuesResponse(_message.Message):
         HEALTH_FIELD_NUMBER: _ClassVar[int]
         IS_PAUSED_FIELD_NUMBER: _ClassVar[int]
         READY_FIELD_NUMBER: _ClassVar[int]
+        RUNNING_LIMIT_FIELD_NUMBER: _ClassVar[int]
+        RATE_LIMIT_FIELD_NUMBER: _ClassVar[int]
         name: bytes
         waiting: int
         running: int
@@ -444,7 +446,9 @@ class QueuesResponse(_message.Message):
         health: QueueHealth
         is_paused: bool
         ready: int
-        def __init__(self, name: _Optional[bytes] = ..., waiting: _Optional[int] = ..., running: _Optional[int] = ..., delayed: _Optional[int] = ..., failed: _Optional[int] = ..., oldest_age_ms: _Optional[int] = ..., health: _Optional[_Union[QueueHealth, _Mapping]] = ..., is_paused: _Optional[bool] = ..., ready: _Optional[int] = ...) -> None: ...
+        running_limit: int
+        rate_limit: float
+        def __init__(self, name: _Optional[bytes] = ..., waiting: _Optional[int] = ..., running: _Optional[int] = ..., delayed: _Optional[int] = ..., failed: _Optional[int] = ..., oldest_age_ms: _Optional[int] = ..., health: _Optional[_Union[QueueHealth, _Mapping]] = ..., is_paused: _Optional[bool] = ..., ready: _Optional[int] = ..., running_limit: _Optional[int] = ..., rate_limit: _Optional[float] = ...) -> None: ...
     QUEUES_FIELD_NUMBER: _ClassVar[int]
     queues: _containers.RepeatedCompositeFieldContainer[QueuesResponse.Queue]
     def __init__(self, queues: _Optional[_Iterable[_Union[QueuesResponse.Queue, _Mapping]]] = ...) -> None: ...
@@ -493,7 +497,7 @@ class JobsResponse(_message.Message):
     def __init__(self, jobs: _Optional[_Iterable[_Union[JobsResponse.Job, _Mapping]]] = ...) -> None: ...
 
 class QueueHealth(_message.Message):
-    __slots__ = ("holds", "overdue_ms", "unserved_ms", "retried", "most_attempts", "most_attempted", "retried_by", "expired", "reserved", "most_attempted_task", "blockage")
+    __slots__ = ("holds", "overdue_ms", "unserved_ms", "retried", "most_attempts", "most_attempted", "retried_by", "expired", "reserved", "most_attempted_task", "blockage", "is_at_limit")
     HOLDS_FIELD_NUMBER: _ClassVar[int]
     OVERDUE_MS_FIELD_NUMBER: _ClassVar[int]
     UNSERVED_MS_FIELD_NUMBER: _ClassVar[int]
@@ -505,6 +509,7 @@ class QueueHealth(_message.Message):
     RESERVED_FIELD_NUMBER: _ClassVar[int]
     MOST_ATTEMPTED_TASK_FIELD_NUMBER: _ClassVar[int]
     BLOCKAGE_FIELD_NUMBER: _ClassVar[int]
+    IS_AT_LIMIT_FIELD_NUMBER: _ClassVar[int]
     holds: _containers.RepeatedCompositeFieldContainer[Hold]
     overdue_ms: int
     unserved_ms: int
@@ -516,7 +521,8 @@ class QueueHealth(_message.Message):
     reserved: int
     most_attempted_task: CeleryTask
     blockage: Blockage
-    def __init__(self, holds: _Optional[_Iterable[_Union[Hold, _Mapping]]] = ..., overdue_ms: _Optional[int] = ..., unserved_ms: _Optional[int] = ..., retried: _Optional[int] = ..., most_attempts: _Optional[int] = ..., most_attempted: _Optional[bytes] = ..., retried_by: _Optional[bytes] = ..., expired: _Optional[int] = ..., reserved: _Optional[int] = ..., most_attempted_task: _Optional[_Union[CeleryTask, _Mapping]] = ..., blockage: _Optional[_Union[Blockage, _Mapping]] = ...) -> None: ...
+    is_at_limit: bool
+    def __init__(self, holds: _Optional[_Iterable[_Union[Hold, _Mapping]]] = ..., overdue_ms: _Optional[int] = ..., unserved_ms: _Optional[int] = ..., retried: _Optional[int] = ..., most_attempts: _Optional[int] = ..., most_attempted: _Optional[bytes] = ..., retried_by: _Optional[bytes] = ..., expired: _Optional[int] = ..., reserved: _Optional[int] = ..., most_attempted_task: _Optional[_Union[CeleryTask, _Mapping]] = ..., blockage: _Optional[_Union[Blockage, _Mapping]] = ..., is_at_limit: _Optional[bool] = ...) -> None: ...
 
 class Blockage(_message.Message):
     __slots__ = ("first", "followers", "waited_ms")

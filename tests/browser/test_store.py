@@ -326,6 +326,8 @@ def test_queues_show_their_jobs_by_state_and_odd_names_stay_text(visit, client):
     page.wait_for(f"{rows}[0][2] === '0'")
     mail.pause()
     page.wait_for(f"{rows}[0][0].endsWith(' (paused)')")
+    mail.set_limits(running=4, per_second=0.5)
+    page.wait_for(f"{rows}[0][0].endsWith(' (paused, at most 4 running, at most 0.5 per second)')")
     assert page.run("document.querySelectorAll('main :is(img, b, script)').length") == 0
     for number in range(20):
         client.queue(f"z{number:02}").put(1)

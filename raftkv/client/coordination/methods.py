@@ -227,8 +227,8 @@ class CoordinationMethods(BaseClient):
         )
 
     def queues(self) -> dict[bytes, QueueStats]:
-        """Return a mapping from each queue's name to its `Queue.stats()`. It includes the queues that have jobs or
-        are paused, if the user may read their keys."""
+        """Return a mapping from each queue's name to its `Queue.stats()`. It includes the queues that have jobs,
+        limits or a pause, if the user may read their keys."""
         return {each.name: stats_of(each) for each in self._run(self._store.queues())}
 
     def every(
@@ -538,8 +538,8 @@ class AsyncCoordinationMethods(BaseClient):
         return AsyncQueueGroup(Jobs(self._renewer, selector, codec, checked_ttl(ttl), attempts))
 
     async def queues(self) -> dict[bytes, QueueStats]:
-        """Return a mapping from each queue's name to its `Queue.stats()`. It includes the queues that have jobs or
-        are paused, if the user may read their keys."""
+        """Return a mapping from each queue's name to its `Queue.stats()`. It includes the queues that have jobs,
+        limits or a pause, if the user may read their keys."""
         return {each.name: stats_of(each) for each in await self._run(self._store.queues())}
 
     async def every(

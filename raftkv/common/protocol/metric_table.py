@@ -346,12 +346,25 @@ TOPICS: Final[Mapping[str, Mapping[str, Row]]] = {
         "raftkv_queue_oldest_age_seconds": Row(
             GAUGE,
             "On the leader: the longest time that a job has been waiting since it was enqueued, its delay ended, or "
-            "it was last attempted. It is 0 while the queue is paused.",
+            "it was last attempted. It is 0 while the queue is paused. `(others)` leaves out the queues that are at "
+            "their limit.",
             labels="queue",
         ),
         "raftkv_queue_paused": Row(
             GAUGE,
             "On the leader: 1 if the queue is paused, and otherwise 0. For `(others)`, the number of paused queues.",
+            labels="queue",
+        ),
+        "raftkv_queue_running_limit": Row(
+            GAUGE, "On the leader: the most jobs that may run at once. Absent without this limit.", labels="queue"
+        ),
+        "raftkv_queue_rate_limit": Row(
+            GAUGE, "On the leader: the most jobs that may begin per second. Absent without this limit.", labels="queue"
+        ),
+        "raftkv_queue_at_limit": Row(
+            GAUGE,
+            "On the leader: 1 if jobs wait and the workers have reached a limit of the queue in the last minute, and "
+            "otherwise 0. For `(others)`, the number of such queues.",
             labels="queue",
         ),
         "raftkv_queue_longest_hold_seconds": Row(

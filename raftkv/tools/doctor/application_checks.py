@@ -60,11 +60,15 @@ def _without_worker(queues: _Queues) -> Iterator[Finding]:
 def _expired(queues: _Queues) -> Iterator[Finding]:
     for queue in sorted(queues, key=lambda each: -each.health.expired):
         if queue.health.expired:
+            if queue.running_limit or queue.rate_limit:
+                remedy = "Check that this queue has workers, and that its limits (see QUEUES) are high enough"
+            else:
+                remedy = "Start more workers for this queue"
             yield Finding.of(
                 "jobs_expired",
                 f"{queue.health.expired} of the jobs in the queue {quoted_with_ending(queue.name)} expired before a "
                 "worker took them",
-                "Start more workers for this queue, or give its jobs a longer expiry time.",
+                f"{remedy}, or give its jobs a longer expiry time.",
             )
 
 
@@ -104,7 +108,7 @@ def _blocked(view: ExaminedCluster, queues: _Queues) -> Iterator[Finding]:
 
 
 def _is_blocked(queue: wire.QueuesResponse.Queue) -> bool:
-    """Whether an ordering key holds up jobs for long, and not merely a pause or a lack of workers."""
+    """Whether an ordering key holds up jobs for long, and not merely a pause, a limit or a lack of workers."""
     blockage = queue.health.blockage
     first = blockage.first
     if queue.is_paused or not blockage.followers:
@@ -114,7 +118,8 @@ def _is_blocked(queue: wire.QueuesResponse.Queue) -> bool:
     if first.state == wire.JobsResponse.DELAYED:
         # A long backoff is reported at once. A delay that the job was put with is deliberate.
         return blockage.waited_ms + (first.due_ms if first.attempts else 0) >= _LONG_MS
-    return first.state == wire.JobsResponse.RUNNING and not queue.ready and blockage.waited_ms >= _LONG_MS
+    has_free_jobs = queue.ready or queue.health.is_at_limit
+    return first.state == wire.JobsResponse.RUNNING and not has_free_jobs and blockage.waited_ms >= _LONG_MS
 
 
 def _describe_blocker(job: wire.JobsResponse.Job) -> str:

@@ -39,11 +39,13 @@ from raftkv.tools.shell.commands.queues import (
     enqueue,
     failed,
     first_jobs,
+    limit_queue,
     one_job,
     pause,
     preview_discard,
     priority,
     queues,
+    rate,
     resume,
     retry,
 )
@@ -368,6 +370,14 @@ COMMANDS: Final = {
         ),
         Command("PAUSE name", "give no further job of a queue to any worker", pause, (1, 1), changes=True),
         Command("RESUME name", "end the pause of a queue", resume, (1, 1), changes=True),
+        Command(
+            "LIMIT name [--running N] [--per-second RATE] [--none]",
+            "replace the limits of a queue, which hold across all workers",
+            limit_queue,
+            (1, 1),
+            changes=True,
+            options={"running": number, "per-second": rate, "none": None},
+        ),
         Command(
             "CANCEL name id [--force]",
             "delete a job that no worker holds; --force moves any job to the failed jobs",

@@ -230,7 +230,7 @@ DETAILS: Final[Mapping[str, Details]] = {
     ],
     # ---- queues ------------------------------------------------------------------------------------------------------
     "QUEUES": [
-        "The command prints a line for each queue that has jobs or is paused, such as "
+        "The command prints a line for each queue that has jobs, limits or a pause, such as "
         "`mail waiting 12 running 4 delayed 0 failed 2 oldest 95 s`. "
         f"With a name, it also lists the {HOLDS_SHOWN} jobs that have been held longest, with the processes that hold "
         "them. A task of Celery or Django is shown with its name and id, but never with its arguments.",
@@ -263,6 +263,15 @@ DETAILS: Final[Mapping[str, Details]] = {
     "PAUSE": [
         "Jobs that workers have already taken may finish. Jobs can still be added, and their delays and expiry go on. "
         "The pause lasts until RESUME, even if the queue is empty. The command prints 0 if the queue is paused already."
+    ],
+    "LIMIT": [
+        {
+            "--running N": "workers hold at most N jobs at once, including prefetched ones. Not for Celery",
+            "--per-second RATE": "workers take at most so many jobs in a second. 0.5 is one job every two seconds",
+            "--none": "remove all limits",
+        },
+        "A limit that the command does not name is removed. A job beyond a limit stays in the queue, and occupies no "
+        "worker. QUEUES shows the limits, and they last even if the queue is empty.",
     ],
     "ENQUEUE": [
         "Write the value as the workers expect it. That is JSON, unless their queue has another codec.",

@@ -123,6 +123,8 @@ class QueueRow(NamedTuple):
     reserved: int
     """How many of the `running` jobs only wait in their workers."""
     is_paused: bool = False
+    running_limit: int | None = None
+    rate_limit: float | None = None
 
 
 class FailedJobs(list["Entry"]):  # quoted, since a base class would resolve the lazy import
@@ -449,6 +451,8 @@ def _named(row: HeldLock | QueueRow | Quota) -> bytes:
     else:
         text = f" waiting {row.waiting} running {row.running} delayed {row.delayed} failed {row.failed}"
         text += " paused" * row.is_paused
+        text += f" limit {row.running_limit} running" if row.running_limit else ""
+        text += f" limit {row.rate_limit:.7g} per second" if row.rate_limit else ""
         text += f" oldest {int(row.oldest_age)} s" if row.oldest_age else ""
         text += f" longest hold {show_age(row.longest_hold)}" if row.longest_hold >= 1 else ""
         text += f" reserved {row.reserved}" if row.reserved else ""

@@ -56,11 +56,16 @@ class QueueStats:
     oldest_age: float = 0.0
     """The seconds since the oldest waiting job was added, excluding the time in which the cluster had no leader."""
     is_paused: bool = False
+    running_limit: int | None = None
+    """The limit `running` of `Queue.set_limits`, or None if the queue has none."""
+    rate_limit: float | None = None
+    """The limit `per_second`, or None if the queue has none."""
 
 
 def stats_of(queue: QueuesResponse.Queue) -> QueueStats:
     counts = queue.waiting, queue.running, queue.delayed, queue.failed
-    return QueueStats(*counts, queue.oldest_age_ms / 1000, queue.is_paused)
+    limits = queue.running_limit or None, queue.rate_limit or None
+    return QueueStats(*counts, queue.oldest_age_ms / 1000, queue.is_paused, *limits)
 
 
 def _id_bytes(id: str) -> bytes:

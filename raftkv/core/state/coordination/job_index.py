@@ -29,7 +29,7 @@ from raftkv.common.protocol.queue_keys import (
 )
 from raftkv.core.state.coordination.job_order import JobOrder, ascending
 from raftkv.core.state.coordination.job_outcomes import JobOutcomes
-from raftkv.core.state.coordination.job_times import RecentQueues
+from raftkv.core.state.coordination.job_times import RecentQueues, ServedPrefixes
 from raftkv.core.state.coordination.queue_limits import QueueLimits
 from raftkv.core.state.coordination.queue_table import QueueIndex, QueueTable
 from raftkv.core.state.coordination.sorted_names import SortedNames
@@ -76,6 +76,7 @@ class JobIndex:
         self._process_of = process_of
         self._time_ms = 0
         self.recent = RecentQueues()
+        self.served_prefixes = ServedPrefixes()
         self.outcomes: JobOutcomes | None = None
         """Receives the changes that may end a job. None while a snapshot is loaded or a range of keys is deleted."""
         self.queues = QueueTable()
@@ -326,6 +327,8 @@ class JobIndex:
                 self._update_job(name, queue, id.removeprefix(_OF_PRIORITY), True)
             elif id.startswith(_OF_CONTROL):
                 self._update_control_key(name, queue, id, created)
+        if name in self.limits.by_name:
+            self.limits.note_if_reached(name, len(queue.held) - queue.delayed, time_ms)
         if may_end_job and self.outcomes is not None:
             self.outcomes.changes.append((name, part, id, created > 0, was_running))
         if self._ready is not None or name in self.limits.buckets:

@@ -7,7 +7,7 @@ milliseconds.
 
 from collections import OrderedDict
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftkv.common.protocol.celery_jobs import all_attempts, is_control_queue
 from raftkv.common.protocol.queue_keys import JOBS, split_key
@@ -20,6 +20,7 @@ LONG_LIVED_MS: Final = 60_000
 programs have a reply queue for each request, and Prometheus keeps every series that it has seen."""
 _MAX_QUEUES: Final = 1000
 _MAX_SHORT_LIVED: Final = 10_000
+_MAX_PREFIXES: Final = 1000
 
 
 @dataclass(slots=True)
@@ -125,3 +126,34 @@ class RecentQueues:
     def emptied_lately(self, time_ms: int) -> list[bytes]:
         """Return the long-lived queues that were emptied recently. Some may have received new jobs since."""
         return [name for name, (_, at) in self._long_lived.items() if time_ms < at + EMPTIED_MS]
+
+
+class PrefixTake(NamedTuple):
+    """A take by a group that serves all queues under a prefix."""
+
+    time_ms: int
+    hold: bytes
+    """The job's key in `.taken`."""
+    lease: int
+
+
+class ServedPrefixes:
+    """Remembers the last take of each group by prefix. Such a group serves a queue even if its turn is long in
+    coming."""
+
+    def __init__(self) -> None:
+        self._takes: OrderedDict[bytes, PrefixTake] = OrderedDict()
+        self._lengths: set[int] = set()
+        """The lengths of the prefixes."""
+
+    def note_take(self, prefix: bytes, take: PrefixTake) -> None:
+        is_new = self._takes.pop(prefix, None) is None
+        self._takes[prefix] = take
+        if is_new:
+            if len(self._takes) > _MAX_PREFIXES:
+                self._takes.popitem(last=False)
+            self._lengths = {*map(len, self._takes)}
+
+    def last_takes(self, name: bytes) -> list[PrefixTake]:
+        """Return the last take of each prefix that covers this queue."""
+        return [take for length in self._lengths if (take := self._takes.get(name[:length]))]

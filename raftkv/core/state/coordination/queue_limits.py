@@ -54,6 +54,9 @@ class QueueLimits:
         self.by_name: dict[bytes, Limits] = {}
         self.buckets: dict[bytes, TokenBucket] = {}
         """The buckets of the queues that have a rate."""
+        self.reached_until: dict[bytes, int] = {}
+        """For people and metrics: the latest time at which each queue was, or will be, without an allowance. No result
+        may depend on it."""
         self._dormant: set[bytes] | None = set()
         """The names whose keys would be limits, until `enable` gives them their meaning. None from then on."""
         self._throttled: dict[bytes, int] = {}
@@ -84,6 +87,7 @@ class QueueLimits:
         self.buckets.pop(name, None)
         if limits is None:
             self.by_name.pop(name, None)
+            self.reached_until.pop(name, None)
             if self._dormant is not None:
                 self._dormant.discard(name)
         elif self._dormant is not None:
@@ -105,6 +109,14 @@ class QueueLimits:
         slots = sys.maxsize if limits is None or limits.running is None else max(limits.running - running, 0)
         bucket = self.buckets.get(name)
         return slots if bucket is None else min(slots, bucket.tokens(time_ms))
+
+    def note_if_reached(self, name: bytes, running: int, time_ms: int) -> None:
+        """Update `reached_until` after a change of the queue."""
+        bucket = self.buckets.get(name)
+        if bucket is not None and not bucket.tokens(time_ms):
+            self.reached_until[name] = bucket.refilled_ms
+        elif not self.allowance(name, running, time_ms) or self.reached_until.get(name, 0) > time_ms:
+            self.reached_until[name] = time_ms  # the time is earlier than before if the rate has been raised
 
     def throttle(self, name: bytes, until_ms: int) -> None:
         """Let `pop_refilled` return the queue from this time on."""

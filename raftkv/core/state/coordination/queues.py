@@ -36,6 +36,7 @@ from raftkv.common.protocol.revisions import from_etcd, to_etcd
 from raftkv.common.protocol.versions import DEADLINES_VERSION, RESULTS_VERSION
 from raftkv.core.state.coordination.holders import check_lease, if_held, use_lease
 from raftkv.core.state.coordination.job_index import Orphan
+from raftkv.core.state.coordination.job_times import PrefixTake
 from raftkv.core.state.coordination.started_jobs import mark_of, write_failure_record
 from raftkv.core.state.pauses import in_pieces
 from raftkv.core.state.record import (
@@ -182,6 +183,7 @@ def _take(store: Store, op: _Take, names: list[bytes], turn: int) -> Result:
     store.jobs.handed_out += len(job)
     if isinstance(op, ops.TakeJobByPrefix):
         store.jobs.turns[op.prefix, op.after] = name
+        store.jobs.served_prefixes.note_take(op.prefix, PrefixTake(store.time_ms, name + TAKEN + id, op.lease))
     store.revision += 1
     if 0 < op.max_attempts < version_of(job):
         _set_aside(store, name, id, job)

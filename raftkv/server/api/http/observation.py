@@ -226,6 +226,8 @@ def _describe_queue(queue: wire.QueuesResponse.Queue) -> dict[str, Any]:
     return {
         "name": b64encode(queue.name).decode(),
         **counts,
+        "running_limit": queue.running_limit or None,
+        "rate_limit": queue.rate_limit or None,
         "expired": queue.health.expired,
         "oldest_age": queue.oldest_age_ms / 1000,
         "holds": holds,

@@ -13,7 +13,7 @@ from raftkv.core.state.auth.rights import ALL_KEYS, KeyRange
 from raftkv.core.state.coordination.job_outcomes import Outcomes
 from raftkv.core.state.machine import StateMachine
 from raftkv.server.api.http.exposition import Metric, labels, metric
-from raftkv.server.services.coordination.queues import count_jobs
+from raftkv.server.services.coordination.queues import count_jobs, known_queues
 from raftkv.server.services.observation.holders import longest_hold_ms
 from raftkv.server.services.server import Server
 from raftkv.wire import raft_pb2 as wire
@@ -45,10 +45,7 @@ def read_queues(server: Server) -> Iterator[QueueReading]:
         return [_read_queue(machine, name, time_ms) for name in some]
 
     def list_names(machine: StateMachine) -> list[bytes]:
-        jobs = machine.jobs
-        time_ms = server.host.status().log_time_ms
-        empty = dict.fromkeys([*jobs.recent.emptied_lately(time_ms), *sorted(jobs.paused)])
-        return jobs.queues.names() + [name for name in empty if name not in jobs.queues]
+        return known_queues(machine, machine.jobs.recent.emptied_lately(server.host.status().log_time_ms))
 
     if not server.host.status().serving or (names := server.read_locally(list_names)) is None:
         return
@@ -62,7 +59,7 @@ def _read_queue(machine: StateMachine, name: bytes, time_ms: int) -> QueueReadin
     if index is not None and (index.delayed or index.failed or index.jobs >= BACKLOG_JOBS):
         index.times.will_last = True
     since_ms = machine.jobs.recent.long_lived_since(name, index.times if index else None, time_ms)
-    if since_ms is None and name in machine.jobs.paused:
+    if since_ms is None and (name in machine.jobs.paused or name in machine.jobs.limits):
         since_ms = time_ms
     return QueueReading(count_jobs(machine, name, time_ms, holds=1), since_ms)
 
@@ -92,14 +89,30 @@ class _Figures:
     held_ms: int = 0
     attempts: int = 0
     paused: int = 0
+    at_limit: int = 0
+    running_limit: int = 0
+    rate_limit: float = 0
 
-    def add(self, queue: wire.QueuesResponse.Queue) -> None:
+    def add_named(self, queue: wire.QueuesResponse.Queue) -> None:
+        self._add(queue)
+        self.names.append(queue.name)
+        self.subject.append(bounds(queue.name))
+        self.overdue_ms = max(self.overdue_ms, queue.health.overdue_ms)
+        self.running_limit += queue.running_limit
+        self.rate_limit += queue.rate_limit
+
+    def add_unnamed(self, queue: wire.QueuesResponse.Queue) -> None:
+        self._add(queue)
+        if not queue.health.is_at_limit:  # an alert could not tell this queue from one that lacks workers
+            self.overdue_ms = max(self.overdue_ms, queue.health.overdue_ms)
+
+    def _add(self, queue: wire.QueuesResponse.Queue) -> None:
         for state in _STATES:
             self.jobs[state] += getattr(queue, state)
         self.ready += queue.ready
         self.paused += queue.is_paused
         health = queue.health
-        self.overdue_ms = max(self.overdue_ms, health.overdue_ms)
+        self.at_limit += health.is_at_limit
         self.held_ms = max(self.held_ms, health.holds[0].held_ms if health.holds else 0)
         self.attempts = max(self.attempts, health.most_attempts)
 
@@ -111,18 +124,15 @@ def _figures_by_label(readings: Iterable[QueueReading], named: int) -> dict[str,
     candidates: list[tuple[int, int, int, wire.QueuesResponse.Queue]] = []
     for position, (queue, since_ms) in enumerate(readings):
         if since_ms is None:
-            figures[OTHERS].add(queue)
+            figures[OTHERS].add_unnamed(queue)
             continue
         # A single job may be a reply that nobody has fetched, so it does not displace an older queue that is empty.
         jobs = max(queue.waiting + queue.running + queue.delayed + queue.failed, 1)
         heappush(candidates, (jobs, -since_ms, -position, queue))
         if len(candidates) > named:
-            figures[OTHERS].add(heappop(candidates)[-1])
+            figures[OTHERS].add_unnamed(heappop(candidates)[-1])
     for *_, queue in sorted(candidates, reverse=True):
-        label = queue.name.decode(errors="backslashreplace")
-        figures[label].add(queue)
-        figures[label].names.append(queue.name)
-        figures[label].subject.append(bounds(queue.name))
+        figures[queue.name.decode(errors="backslashreplace")].add_named(queue)
     if OTHERS in figures:
         figures[OTHERS].subject = [ALL_KEYS]
     return figures
@@ -152,6 +162,10 @@ def of_queues(readings: Iterable[QueueReading], named: int, read: ReadOutcomes) 
     def by_queue(metric_name: str, figure: Callable[[_Figures], float]) -> Metric:
         return metric(metric_name, {labels(queue=name): figure(each) for name, each in figures.items()}, subjects)
 
+    def where_set(metric_name: str, figure: Callable[[_Figures], float]) -> Metric:
+        series = {labels(queue=name): value for name, each in figures.items() if (value := figure(each))}
+        return metric(metric_name, series, subjects)
+
     outcomes = _outcomes_by_label(figures, read)
     jobs = {labels(queue=name, state=state): each.jobs[state] for name, each in figures.items() for state in _STATES}
     return [
@@ -163,6 +177,9 @@ def of_queues(readings: Iterable[QueueReading], named: int, read: ReadOutcomes) 
         by_queue("raftkv_queue_longest_hold_seconds", lambda each: each.held_ms / 1000),
         by_queue("raftkv_queue_most_attempts", lambda each: each.attempts),
         by_queue("raftkv_queue_paused", lambda each: each.paused),
+        where_set("raftkv_queue_running_limit", lambda each: each.running_limit),
+        where_set("raftkv_queue_rate_limit", lambda each: each.rate_limit),
+        by_queue("raftkv_queue_at_limit", lambda each: each.at_limit),
     ]
 
 

@@ -1,15 +1,16 @@
 """Counts the jobs of work queues, for people and their programs, and for the budget of responses."""
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Final
 
 from raftkv.common.protocol.lock_keys import bounds
-from raftkv.common.protocol.queue_keys import FAILED, JOBS, MAX_LISTED_JOBS, TAKEN
+from raftkv.common.protocol.queue_keys import FAILED, JOBS, MAX_LISTED_JOBS, TAKEN, Limits
 from raftkv.common.rpc.errors import RpcError
 from raftkv.core.state.key_index import sorted_in_pieces
 from raftkv.core.state.machine import StateMachine
+from raftkv.core.state.pauses import in_pieces
 from raftkv.core.state.record import create_revision_of
 from raftkv.core.state.revision_times import age_ms
 from raftkv.server.services.auth.callers import Caller
@@ -89,12 +90,17 @@ class Queues:
 
 
 def _sorted_names(machine: StateMachine, includes_expired: bool) -> list[bytes]:
-    """Return the names of the queues that have jobs or are paused, and optionally of those whose jobs have expired."""
-    jobs = machine.jobs
-    names = jobs.queues.names() + [name for name in jobs.paused if name not in jobs.queues]
-    if includes_expired:
-        names += [name for name in jobs.recent.expired if name not in jobs.queues and name not in jobs.paused]
+    """Return the names of the queues that `known_queues` finds, and optionally of those whose jobs have expired."""
+    names = known_queues(machine, machine.jobs.recent.expired if includes_expired else ())
     return sorted_in_pieces(names, machine.pause)
+
+
+def known_queues(machine: StateMachine, also: Iterable[bytes]) -> list[bytes]:
+    """Return the names of the queues that have jobs, are among `also`, or have a pause or limits. Each occurs once."""
+    jobs = machine.jobs
+    others = [*dict.fromkeys([*also, *sorted(jobs.paused), *jobs.limits.names()])]
+    empty = [name for some in in_pieces(others, machine.pause) for name in some if name not in jobs.queues]
+    return jobs.queues.names() + empty
 
 
 def _count_next_queues(
@@ -116,7 +122,8 @@ def _count_next_queues(
             queue.failed = 0
         if holds and (queue.running or queue.health.retried):
             add_task_names(queue.health, name, get_if_allowed)
-        if queue.failed or queue.waiting or queue.running or queue.delayed or queue.health.expired or queue.is_paused:
+        has_jobs = queue.failed or queue.waiting or queue.running or queue.delayed
+        if has_jobs or queue.health.expired or queue.is_paused or name in machine.jobs.limits:
             yield queue
         if (held := held + queue.running) >= _HOLDS_PER_STEP:
             break
@@ -126,22 +133,22 @@ def _count_next_queues(
 
 def count_jobs(machine: StateMachine, name: bytes, time_ms: int, holds: int) -> wire.QueuesResponse.Queue:
     """Count the jobs of a queue by their state. `holds` is as in `QueuesRequest`."""
-    health = health_of(machine, name, time_ms, holds) if holds else None
-    is_paused = name in machine.jobs.paused
-    if name not in machine.jobs.queues:
-        return wire.QueuesResponse.Queue(name=name, health=health, is_paused=is_paused)
-    queue = machine.jobs.queues[name]
-    return wire.QueuesResponse.Queue(
+    limits = machine.jobs.limits.of(name) or Limits()
+    counts = wire.QueuesResponse.Queue(
         name=name,
-        waiting=queue.waiting,
-        running=len(queue.held) - queue.delayed,
-        delayed=queue.delayed,
-        failed=queue.failed,
-        oldest_age_ms=_oldest_age_ms(machine, name, time_ms),
-        health=health,
-        is_paused=is_paused,
-        ready=machine.jobs.free(name),
+        health=health_of(machine, name, time_ms, holds) if holds else None,
+        is_paused=name in machine.jobs.paused,
+        running_limit=limits.running,
+        rate_limit=limits.per_second,
     )
+    if (queue := machine.jobs.queues.get(name)) is not None:
+        counts.waiting = queue.waiting
+        counts.running = len(queue.held) - queue.delayed
+        counts.delayed = queue.delayed
+        counts.failed = queue.failed
+        counts.ready = machine.jobs.takeable(name, time_ms)
+        counts.oldest_age_ms = _oldest_age_ms(machine, name, time_ms)
+    return counts
 
 
 def _oldest_age_ms(machine: StateMachine, name: bytes, time_ms: int) -> int:

@@ -4,6 +4,7 @@ These functions run under the replica's lock, so they examine a bounded number o
 """
 
 import re
+import sys
 import time
 from collections.abc import Callable
 from heapq import nlargest
@@ -13,7 +14,7 @@ from typing import Final
 from raftkv.common.protocol.celery_jobs import eta_of, task_of
 from raftkv.common.protocol.queue_keys import JOBS, TAKEN
 from raftkv.core.state.machine import StateMachine
-from raftkv.core.state.record import create_revision_of
+from raftkv.core.state.record import create_revision_of, lease_of
 from raftkv.core.state.revision_times import age_ms
 from raftkv.server.services.observation.hold_reports import describe_holder, report_of
 from raftkv.server.services.observation.job_list import describe_job
@@ -22,6 +23,8 @@ from raftkv.wire import raft_pb2 as wire
 MAX_HOLDS: Final = 100
 """The most holds that a response lists for one queue, or for all locks."""
 _MAX_EXAMINED: Final = 2000
+_AT_LIMIT_MS: Final = 60_000
+"""A queue counts as at its limit for this long after it was. Between two takes, even a busy queue is below it."""
 _DJANGO_ID: Final = re.compile(rb"[0-9a-f]{32}")
 _MAX_PATH_BYTES: Final = 255
 
@@ -39,8 +42,12 @@ def health_of(machine: StateMachine, name: bytes, time_ms: int, holds: int) -> w
     # Jobs that wait for their ETA do not show that the queue is served: a worker keeps such jobs even after the worker
     # has stopped consuming the queue.
     is_paused = name in machine.jobs.paused
-    if queue.free and not is_paused and in_countdown == len(times.running):
-        health.unserved_ms = _unserved_ms(machine, name, time_ms)
+    if queue.free and not is_paused:
+        below_limits_ms = _below_limits_ms(machine, name, time_ms)
+        health.is_at_limit = below_limits_ms < _AT_LIMIT_MS
+        if in_countdown == len(times.running):
+            by_prefix_ms = _unserved_by_prefix_ms(machine, name, time_ms)
+            health.unserved_ms = min(_unserved_ms(machine, name, time_ms), below_limits_ms, by_prefix_ms)
     _add_blockage(health, machine, name, time_ms)
     if not is_paused:
         revision = machine.jobs.oldest_never_held(name)
@@ -134,6 +141,23 @@ def _add_blockage(health: wire.QueueHealth, machine: StateMachine, name: bytes, 
     first_id, followers = queue.order.first_and_followers(id)
     first = describe_job(machine, name, first_id, time_ms)
     health.blockage.CopyFrom(wire.Blockage(first=first, followers=followers, waited_ms=waited_ms))
+
+
+def _below_limits_ms(machine: StateMachine, name: bytes, time_ms: int) -> int:
+    """Return for how long the limits of a queue with free jobs have allowed a take, or `sys.maxsize`."""
+    if not machine.jobs.takeable(name, time_ms):
+        return 0
+    until_ms = machine.jobs.limits.reached_until.get(name)
+    return sys.maxsize if until_ms is None else max(time_ms - until_ms, 0)
+
+
+def _unserved_by_prefix_ms(machine: StateMachine, name: bytes, time_ms: int) -> int:
+    """Return the time since a group whose prefix covers the queue has last taken a job of any queue; 0 if it still has
+    that job, and `sys.maxsize` if there is no such group."""
+    takes = machine.jobs.served_prefixes.last_takes(name)
+    if any((hold := machine.find(take.hold)) and lease_of(hold) == take.lease for take in takes):
+        return 0
+    return min((max(time_ms - take.time_ms, 0) for take in takes), default=sys.maxsize)
 
 
 def _unserved_ms(machine: StateMachine, name: bytes, time_ms: int) -> int:

@@ -6,8 +6,13 @@
   const table = store.makeTable("Queues", ["Name", "Waiting", "Running", "Delayed", "Failed", "Oldest", "Longest hold"]);
   const advice = element("p", { class: "scale" });
 
-  const remarksOn = ({ is_paused, expired }) => {
-    const remarks = [is_paused && "paused", expired && `${expired.toLocaleString()} expired`].filter(Boolean);
+  const remarksOn = ({ is_paused, running_limit, rate_limit, expired }) => {
+    const remarks = [
+      is_paused && "paused",
+      running_limit && `at most ${running_limit.toLocaleString()} running`,
+      rate_limit && `at most ${rate_limit.toLocaleString(undefined, { maximumSignificantDigits: 7 })} per second`,
+      expired && `${expired.toLocaleString()} expired`,
+    ].filter(Boolean);
     return remarks.length ? ` (${remarks.join(", ")})` : "";
   };
 

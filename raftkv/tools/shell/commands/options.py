@@ -53,8 +53,9 @@ def take_options(given: Sequence[str], options: Options) -> tuple[list[str], lis
     end = given.index("--") if "--" in given else len(given)
     words, taken = _parse(given[:end], options)
     for name, read in options.items():
-        if read is not None and name in taken:
-            taken[name] = [_read(name, read, value) for value in taken[name]][-1]
+        keyword = name.replace("-", "_")
+        if read is not None and keyword in taken:
+            taken[keyword] = [_read(name, read, value) for value in taken[keyword]][-1]
     return words, [*given[end + 1 :]], taken
 
 

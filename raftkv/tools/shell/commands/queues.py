@@ -1,10 +1,11 @@
-"""The commands QUEUES, JOBS, JOB, ENQUEUE, PAUSE, RESUME, CANCEL, FAILED, RETRY and DISCARD, for work queues."""
+"""The commands QUEUES, JOBS, JOB, ENQUEUE, PAUSE, RESUME, LIMIT, CANCEL, FAILED, RETRY and DISCARD, for queues."""
 
 __lazy_modules__ = [
     "difflib",
     "raftkv.client.coordination.queues.cancellation",
     "raftkv.client.coordination.queues.failure_records",
     "raftkv.client.coordination.queues.job_status",
+    "raftkv.client.coordination.queues.queue",
     "raftkv.client.coordination.queues.retrying",
     "raftkv.client.keys.entries",
     "raftkv.tools.doctor.applications",
@@ -20,6 +21,7 @@ from raftkv.client.client import Client
 from raftkv.client.coordination.queues.cancellation import discard_failed, discard_jobs
 from raftkv.client.coordination.queues.failure_records import JobFailure, decode_record
 from raftkv.client.coordination.queues.job_status import JobStatus, list_jobs, read_job
+from raftkv.client.coordination.queues.queue import QueueStats
 from raftkv.client.coordination.queues.retrying import retry_all, retry_named
 from raftkv.client.errors import Error
 from raftkv.client.internal import partly_done, run_on_store
@@ -72,7 +74,8 @@ def _row(queue: QueuesResponse.Queue) -> QueueRow:
     stats = queue.waiting, queue.running, queue.delayed, queue.failed, queue.oldest_age_ms / 1000
     attempts = health.retried, health.most_attempts, health.most_attempted
     longest = holds[0].held if holds else 0.0
-    return QueueRow(queue.name, *stats, longest, health.expired, *attempts, holds, health.reserved, queue.is_paused)
+    controls = queue.is_paused, queue.running_limit or None, queue.rate_limit or None
+    return QueueRow(queue.name, *stats, longest, health.expired, *attempts, holds, health.reserved, *controls)
 
 
 def _held_job(hold: Hold) -> HeldJob:
@@ -121,6 +124,33 @@ def resume(client: Client, name: bytes) -> bool:
         with suppress(Error):
             _suggest_queues(client, name)
     return was_paused
+
+
+def limit_queue(
+    client: Client, name: bytes, running: int | None = None, per_second: float | None = None, none: bool = False
+) -> str:
+    """Run LIMIT. If the queue is unknown, this names similar ones, since a misspelt name would limit nothing."""
+    if none == (running is not None or per_second is not None):
+        raise UsageError("expected LIMIT name with --running, --per-second or both, or LIMIT name --none")
+    queue = client.queue(name)
+    before = None
+    with suppress(Error):  # a hint must not make the command fail
+        if (before := queue.stats()) == QueueStats():
+            _suggest_queues(client, name)
+    queue.set_limits(running=running, per_second=per_second)
+    if before is not None and not none:
+        if before.running_limit and running is None:
+            notify(f"this has removed the limit --running {before.running_limit}")
+        if before.rate_limit and per_second is None:
+            notify(f"this has removed the limit --per-second {before.rate_limit:.7g}")
+    return "OK"
+
+
+def rate(text: str) -> float:
+    try:
+        return float(text)
+    except ValueError:
+        raise ValueError(f"{shown(text)} is not a number, such as 50 or 0.5") from None
 
 
 def priority(text: str) -> int:

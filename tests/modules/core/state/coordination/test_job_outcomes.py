@@ -6,6 +6,7 @@ from raftkv.client.keys.transactions import Delete, Put, transaction_request
 from raftkv.common.protocol.operations import Code, Operation
 from raftkv.common.protocol.queue_keys import FAILED, JOBS, TAKEN
 from raftkv.common.protocol.requests import RequestKind, request_operation
+from raftkv.common.protocol.versions import STARTED_VERSION
 from raftkv.core.state.coordination import job_outcomes
 from raftkv.core.state.coordination.job_outcomes import Outcomes
 from tests.support.workers import Workplace, operation
@@ -62,6 +63,13 @@ def test_held_job_counts_by_how_it_ends(end, is_restored):
     machine = machine.restored() if is_restored else machine
     machine.run(*operations(hold))
     assert machine.activity.job_outcomes.report([NAME]) == ({NAME: expected}, NEITHER)
+
+
+def test_started_job_whose_worker_dies_counts_as_failed():
+    machine = Workplace(STARTED_VERSION)
+    machine.do(Code.START_JOB, **take_new_job(machine))
+    machine.revoke(1)
+    assert machine.activity.job_outcomes.total == SET_ASIDE
 
 
 def test_failed_jobs_of_a_snapshot_or_of_plain_writes_do_not_count():

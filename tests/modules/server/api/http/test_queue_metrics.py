@@ -10,7 +10,8 @@ from weakref import WeakSet
 import pytest
 
 from raftkv.common.protocol.operations import Code, Operation
-from raftkv.common.protocol.queue_keys import JOBS, TAKEN
+from raftkv.common.protocol.queue_keys import JOBS, TAKEN, Limits
+from raftkv.common.protocol.versions import LIMITS_VERSION
 from raftkv.core.state.auth.rights import PermissionType, Rights
 from raftkv.core.state.coordination.job_outcomes import Outcomes
 from raftkv.core.state.coordination.job_times import EMPTIED_MS, LONG_LIVED_MS
@@ -140,6 +141,22 @@ def test_paused_queue_has_a_label_at_once_and_no_overdue_job():
         page = scrape(cluster.addresses[0])
     for line in 'paused{queue="mail"} 1', 'paused{queue="empty"} 1', 'oldest_age_seconds{queue="mail"} 0':
         assert re.search(rf"^raftkv_queue_{re.escape(line)}(\.0)?$", page, re.MULTILINE)
+
+
+def test_limits_are_shown_and_only_a_named_queue_at_its_limit_has_an_age():
+    machine = Workplace(LIMITS_VERSION)
+    for name in b"mail", b"empty":
+        machine.do(Code.SET_QUEUE_LIMITS, name=name, tail=Limits(running=1, per_second=0.5).encode())
+    put(machine, b"mail", 3)
+    machine.take(1, name=b"mail")
+    machine.time_ms += 1_000_000
+    assert reported(machine, "running_limit") == {"mail": 1, "empty": 1}
+    assert reported(machine, "rate_limit") == {"mail": 0.5, "empty": 0.5}
+    assert reported(machine, "at_limit") == {"mail": 1, "empty": 0, "(others)": 0}
+    assert reported(machine, "ready") == {"mail": 0, "empty": 0, "(others)": 0}
+    assert reported(machine, "oldest_age")["mail"] == 1000
+    unnamed = [reported(machine, part, named=0) for part in ("running_limit", "at_limit", "oldest_age")]
+    assert unnamed == [{}, {"(others)": 1}, {"(others)": 0}]
 
 
 def test_jobs_count_as_finished_or_failed_however_they_end():

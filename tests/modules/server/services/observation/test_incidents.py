@@ -197,10 +197,13 @@ def test_doctor_names_each_culprit_and_still_passes(alice, root, say, monkeypatc
     crashing, hung = alice.queue("a/crashing", ttl=600), alice.queue("a/hung", ttl=600)
     for queue in crashing, hung, alice.queue("a/unserved"):
         queue.put(1, id="job")
-    (paused := alice.queue("a/paused")).pause()  # neither this queue nor the next lacks a worker
+    (paused := alice.queue("a/paused")).pause()  # neither this queue nor the next two lack a worker
     paused.put(1)
     for delay in 600, 0:
         alice.queue("a/blocked").put(1, delay, ordering_key="anna")
+    (limited := alice.queue("a/limited")).set_limits(per_second=0.001)
+    alice.transaction(then=[limited.putting(1), limited.putting(2)])
+    limited.take().ack()
     alice.queue("a/codes").put(1, expires=1)
     for delay in 0, 0, 0, 0, 600:
         crashing.take().release(delay)

@@ -1,8 +1,10 @@
-"""The commands JOBS, PAUSE and RESUME, and what the others do with orders and pauses."""
+"""The commands JOBS, PAUSE, RESUME and LIMIT, and what the others do with orders and pauses."""
 
 import json
 
 import pytest
+
+from raftkv import QueueStats
 
 
 def drain(queue):
@@ -20,6 +22,26 @@ def test_pause_shows_in_queues_even_without_jobs(run):
     assert run("queues").out == b"q waiting 0 running 0 delayed 0 failed 0 paused\n"
     assert [run("resume", "q").out for _ in range(2)] == [b"1\n", b"0\n"]
     assert run("queues").out == b""
+
+
+def test_limits_show_in_queues_and_the_statistics_until_they_are_removed(run, client):
+    assert run("limit", "q", "--running", "4", "--per-second", "0.5").out == b"OK\n"
+    assert run("queues").out == b"q waiting 0 running 0 delayed 0 failed 0 limit 4 running limit 0.5 per second\n"
+    assert client.queues() == {b"q": QueueStats(running_limit=4, rate_limit=0.5)}
+    assert b"has removed the limit --running 4" in run("limit", "q", "--per-second", "50").errors
+    [row] = json.loads(run("--json", "queues", "q").out)["value"]
+    assert (row["running_limit"], row["rate_limit"]) == (None, 50)
+    assert run("limit", "q", "--none").out == b"OK\n"
+    assert run("queues").out == b""
+
+
+@pytest.mark.parametrize(
+    "options", ["", "--none --running 1", "--running 0", "--per-second 0", "--per-second nan", "--per-second fast"]
+)
+def test_limit_with_wrong_options_changes_nothing(run, client, options):
+    client.queue("q").set_limits(running=4)
+    assert run("limit", "q", *options.split()).status != 0
+    assert client.queue("q").stats() == QueueStats(running_limit=4)
 
 
 def test_jobs_lists_the_first_jobs_with_their_states(run, client):

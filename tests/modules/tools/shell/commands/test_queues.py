@@ -46,6 +46,7 @@ def test_queues_counts_the_jobs_in_each_state(say, values, client, mail):
     assert [job["held"] for job in row.pop("holds")] == [row.pop("longest_hold")]
     no_trouble = {"reserved": 0, "expired": 0, "retried": 0, "most_attempts": 0, "most_attempted": ""}
     assert not row.pop("is_paused")
+    assert (row.pop("running_limit"), row.pop("rate_limit")) == (None, None)
     assert row == {"name": "mail", "waiting": 2, "running": 1, "delayed": 0, "failed": 3, **no_trouble}
     assert say("QUEUES none") == "none waiting 0 running 0 delayed 0 failed 0\n"
 
