@@ -117,3 +117,15 @@ class Compacted(NotApplied):
     def __setstate__(self, state: dict[str, Any] | None) -> None:
         super().__setstate__(state)
         self.args = (self._reason,)  # pickle has passed the message to `__init__` as the revision
+
+
+def has_timed_out(error: Error) -> bool:
+    """Whether the call has failed at its deadline, whatever the code of its last attempt was."""
+    return error._has_timed_out
+
+
+def partly_done(error: Error, consequence: str) -> Error:
+    """Return the `OutcomeUnknown` of a call with several writes, of which one has failed with `error`."""
+    unknown = OutcomeUnknown._because(error._reason, consequence, error.code)
+    unknown._has_timed_out = error._has_timed_out
+    return unknown

@@ -97,7 +97,7 @@ async def _transact_acking(
         return outcome
     if len(jobs) == 1:  # of several jobs, the lost one is not known
         jobs[0].ticket.raise_lost()
-    raise NotHeld._because("lost: a job's lease has ended, or the job was deleted", NOT_DONE, "FAILED_PRECONDITION")
+    raise NotHeld(f"lost: a job's lease has ended, or the job was deleted; {NOT_DONE}", "FAILED_PRECONDITION")
 
 
 def _is_as_taken(job: AsyncJob[Any]) -> rpc.Compare:

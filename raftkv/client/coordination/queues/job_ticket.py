@@ -14,7 +14,7 @@ from raftkv.client.coordination.holds.waiting import POLL_S, Waiter
 from raftkv.client.coordination.queues.job_log import LOG, log_fields
 from raftkv.client.coordination.queues.selection import NamedQueues, QueueSelector
 from raftkv.client.discovery.search import Backoff
-from raftkv.client.errors import Error, NotApplied, OutcomeUnknown
+from raftkv.client.errors import Error, NotApplied, OutcomeUnknown, has_timed_out, partly_done
 from raftkv.client.failures import REFUSALS
 from raftkv.client.pipeline.calls import Applied
 from raftkv.client.runtime.clock import now
@@ -248,15 +248,13 @@ class JobTicket(Ticket):
                 outcome = None
                 doubt = error if isinstance(error, OutcomeUnknown) else doubt
                 # Another write in the same request may have caused the error, so retry the acknowledgement alone.
-                if not (is_alone or error._has_timed_out) or await self.pause_if_refused(error):
+                if not (is_alone or has_timed_out(error)) or await self.pause_if_refused(error):
                     continue
                 if not self.store.outage.is_transient(error):
                     raise doubt or error from None
                 if self.lease.trusts_clock:
                     self.hold.handle(Event.ACK_TIMED_OUT)
-                    failure = OutcomeUnknown._because(error._reason, _ACK_GOES_ON, error.code)
-                    failure._has_timed_out = error._has_timed_out
-                    raise failure from None
+                    raise partly_done(error, _ACK_GOES_ON) from None
                 if not self._is_ack_void():  # otherwise the next iteration reports the loss
                     await self.store.outage.pause(error, backoff := backoff or Backoff())
         self.hold.handle(Event.REJECTED)

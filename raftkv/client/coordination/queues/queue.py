@@ -28,6 +28,7 @@ from raftkv.client.keys.codecs import Choice
 from raftkv.client.keys.entries import entry_of
 from raftkv.client.keys.transactions import Absent, Delete, Operation, Put, PutJob, Unchanged, transaction_request
 from raftkv.client.keys.views import AsyncView, View
+from raftkv.client.portal import Portal
 from raftkv.client.store import StoreCall
 from raftkv.common.protocol import signatures as ops
 from raftkv.common.protocol.lock_keys import bounds
@@ -122,11 +123,11 @@ class AsyncQueue[V](AsyncConsumer[V]):
         ordering_key: str | None = None,
     ) -> str:
         """As `Queue.put`."""
-        id, fields = self._prepare_put(value, delay, id, priority, expires, ordering_key)
+        id, fields = self.prepare_put(value, delay, id, priority, expires, ordering_key)
         await self._store.finish(self._store.new_call(*fields))
         return id
 
-    def _prepare_put(
+    def prepare_put(
         self, value: V, delay: Seconds, id: str | None, priority: int, expires: Seconds | None, ordering_key: str | None
     ) -> tuple[str, tuple[int, bytes, bytes, bytes]]:
         if (
@@ -185,16 +186,16 @@ class AsyncQueue[V](AsyncConsumer[V]):
     async def job(self, id: str) -> JobStatus | None:
         """Return the state of the job with this id. Returns None if there is none, for example because it has been
         acknowledged and its result is not kept. If an id has been put again, this describes the new job."""
-        return self._decoded(await read_job(self._store, self._jobs.name, _id_bytes(id)))
+        return self.with_decoded_result(await read_job(self._store, self._jobs.name, _id_bytes(id)))
 
     async def wait(self, id: str, timeout: Seconds | None = None) -> JobStatus | None:
         """As `Queue.wait`."""
-        return self._decoded(await self._new_wait(id, timeout).run())
+        return self.with_decoded_result(await self.new_wait(id, timeout).run())
 
-    def _new_wait(self, id: str, timeout: Seconds | None) -> JobWait:
+    def new_wait(self, id: str, timeout: Seconds | None) -> JobWait:
         return JobWait(self._store, self._jobs.name, _id_bytes(id), checked_wait(timeout))
 
-    def _decoded(self, status: JobStatus | None) -> JobStatus | None:
+    def with_decoded_result(self, status: JobStatus | None) -> JobStatus | None:
         if status is None or status.result is None:
             return status
         _, decode = self._jobs.tolerant_codec
@@ -287,10 +288,11 @@ class _AsyncFailedJobs[V](AsyncView[V]):
     def __init__(self, jobs: Jobs[V]) -> None:
         is_own = partial(is_failed_job, jobs.name)
         super().__init__(jobs.renewer.store.client, jobs.name + FAILED, jobs.tolerant_codec, is_own)
+        self._store = jobs.renewer.store
         self._name = jobs.name
 
     async def delete(self, key: str) -> bool:
-        store = self._client._store
+        store = self._store
         ids = [_id_bytes(key)]
         async with deleting_pieces(store, self._name, FAILED, ids):
             if existed := await super().delete(key):
@@ -299,25 +301,24 @@ class _AsyncFailedJobs[V](AsyncView[V]):
 
     async def pop(self, key: str, *default: Any, **options: Any) -> Any:
         value = await super().pop(key, *default, **options)
-        await delete_records(self._client._store, self._name, [_id_bytes(key)])
+        await delete_records(self._store, self._name, [_id_bytes(key)])
         return value
 
     async def clear(self) -> None:
         """Discard all failed jobs, as `Queue.failed.clear` does."""
-        await discard_failed(self._client._store, self._name)
+        await discard_failed(self._store, self._name)
 
 
 class _FailedJobs[V](View[V]):
-    def __init__(self, queue: Queue[V]) -> None:
-        self._portal = queue._portal
-        self._queue = queue._twin
-        jobs = queue._twin._jobs
+    def __init__(self, portal: Portal, jobs: Jobs[V]) -> None:
         is_own = partial(is_failed_job, jobs.name)
-        super().__init__(self._queue._store.client, jobs.name + FAILED, jobs.tolerant_codec, is_own)
+        super().__init__(portal.store.client, jobs.name + FAILED, jobs.tolerant_codec, is_own)
+        self._portal = portal
+        self._name = jobs.name
 
     def __delitem__(self, key: str) -> None:
-        store = self._queue._store
-        name = self._queue._jobs.name
+        store = self._portal.store
+        name = self._name
         large = self._portal.call(large_messages(store, name, FAILED, [_id_bytes(key)]))
         super().__delitem__(key)
         self._delete_record(key)
@@ -331,11 +332,11 @@ class _FailedJobs[V](View[V]):
 
     def _delete_record(self, id: str) -> None:
         with suppress(Error):  # the client is closed
-            self._portal.call(delete_records(self._queue._store, self._queue._jobs.name, [_id_bytes(id)]))
+            self._portal.call(delete_records(self._portal.store, self._name, [_id_bytes(id)]))
 
     def clear(self) -> None:
         """Discard all failed jobs. This is not atomic, since the prefix may cover the keys of other queues."""
-        self._portal.call(discard_failed(self._queue._store, self._queue._jobs.name))
+        self._portal.call(discard_failed(self._portal.store, self._name))
 
 
 class Queue[V](Consumer[AsyncQueue[V], V]):
@@ -365,8 +366,8 @@ class Queue[V](Consumer[AsyncQueue[V], V]):
         holds up the later ones of its key until it is acknowledged, set aside, cancelled or expired. A priority only
         chooses among the first jobs of the keys.
         """
-        id, (code, key, data, rest) = self._twin._prepare_put(value, delay, id, priority, expires, ordering_key)
-        self._portal.store.client._call(code, key, data, rest, StoreCall)
+        id, (code, key, data, rest) = self._twin.prepare_put(value, delay, id, priority, expires, ordering_key)
+        self._portal.store.call_blocking(code, key, data, rest, StoreCall)
         return id
 
     def putting(
@@ -397,7 +398,7 @@ class Queue[V](Consumer[AsyncQueue[V], V]):
         worker's queue has no `keep`. Raises TimeoutError after `timeout` seconds, and leaves the job as it is. The call
         does not poll, and waits through outages.
         """
-        return self._twin._decoded(self._portal.run(self._twin._new_wait(id, timeout).run()))
+        return self._twin.with_decoded_result(self._portal.run(self._twin.new_wait(id, timeout).run()))
 
     @property
     def failed(self) -> View[V]:
@@ -405,7 +406,7 @@ class Queue[V](Consumer[AsyncQueue[V], V]):
         value that can't be decoded is returned as bytes. Deleting an item discards the job. With asyncio, await
         `delete(id)` instead. If a job is set aside while another failed job has the same id, the id gets a suffix, as
         in `7~1042`."""
-        return _FailedJobs(self)
+        return _FailedJobs(self._portal, self._twin.shared)
 
     # Generated from AsyncQueue by scripts/generate_blocking.py, up to the end of the class:
     # count, stats, job, pause, resume, set_limits, cancel, clear, retry, retry_all, failure

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from raftkv.client.coordination.queues.cancellation import GROUP
 from raftkv.client.coordination.queues.failure_records import delete_records
-from raftkv.client.errors import Error, NotApplied, OutcomeUnknown
+from raftkv.client.errors import Error, NotApplied, OutcomeUnknown, partly_done
 from raftkv.client.keys.many_keys import read_step
 from raftkv.client.keys.scan import KeyScan
 from raftkv.client.keys.transactions import Absent, Exists
@@ -101,7 +101,7 @@ class _Retry:
             if not self._moved and isinstance(error, NotApplied):
                 raise
             done = f"at least {len(self._moved)} of {len(jobs)} jobs are back in the queue: run it again for the others"
-            raise OutcomeUnknown._because(error._reason, done, error.code) from None
+            raise partly_done(error, done) from None
         return len(self._moved)
 
     async def _move_page(self, page: Sequence[_Listed]) -> None:
