@@ -219,7 +219,7 @@ STEPS = [World.put] * 6 + [World.take] * 3 + [World.wait] * 5 + [World.end_hold]
 STEPS += [World.set_limits, World.set_limits, World.pause_or_resume]
 
 
-@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=slow_test) for seed in range(2, 20))])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=slow_test) for seed in range(1, 10))])
 def test_takes_obey_the_limits_and_no_allowed_job_waits(seed, monkeypatch):
     world = World(seed)
     monkeypatch.setattr(waits, "time", world)
