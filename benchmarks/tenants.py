@@ -1,8 +1,8 @@
 """Measures a group by prefix among many queues, and a small tenant beside a large one. Takes about a minute.
 
 The first table has the CPU time of a take in the state machine, which every member spends. The second has the time for
-which a client waits for a take from three nodes. The last line says how many jobs of a backlog begin between the put of
-another tenant's job and its own start.
+which a client waits for a take from three nodes. The last line says how many jobs of a backlog are taken between the put
+of another tenant's job and its own take.
 """
 
 import argparse
@@ -124,31 +124,30 @@ async def _measure_fairness(client: AsyncClient, backlog: int) -> None:
     large = client.queue("fair/large")
     await fill(lambda _: large.put("large"), backlog)
     stop = asyncio.Event()
-    small_has_run = asyncio.Event()
-    started: list[str] = []
+    small_takes: asyncio.Queue[int] = asyncio.Queue()
+    takes: list[int] = []
+    """The revision at which each job was taken."""
 
     async def handle(job: AsyncJob[str]) -> None:
-        started.append(job.value)
+        takes.append(job.token)
         if job.value == "small":
-            small_has_run.set()
-        await asyncio.sleep(0.05 + len(started) % _WORKERS / 100)
+            small_takes.put_nowait(job.token)
+        await asyncio.sleep(0.05 + len(takes) % _WORKERS / 100)
 
     group = client.queue_group(prefix="fair/")
-    overtaken = []
+    waits = []
     async with asyncio.TaskGroup() as tasks:
         for _ in range(_WORKERS):
             tasks.create_task(group.work(handle, stop=stop))
         for number in range(_SMALL_JOBS):
             await asyncio.sleep(0.1)
-            small_has_run.clear()
-            await client.queue(f"fair/{'az'[number % 2]}{number}").put("small")
-            put_at = len(started)
-            await small_has_run.wait()
-            overtaken.append(started[put_at:].index("small") if "small" in started[put_at:] else 0)
+            put = await client.transaction(then=client.queue(f"fair/{'az'[number % 2]}{number}").putting("small"))
+            waits.append(range(put.revision, await small_takes.get()))
         stop.set()
+    overtaken = [sum(revision in wait for revision in takes) for wait in waits]
     print(
-        f"\nWith {_WORKERS} workers and a backlog of {backlog:,} jobs, {median(overtaken):.0f} of them began before "
-        f"another tenant's new job, and at most {max(overtaken)}."
+        f"\nWith {_WORKERS} workers and a backlog of {backlog:,} jobs, at most {max(overtaken)} of them were taken "
+        f"while another tenant's new job waited ({_SMALL_JOBS} trials)."
     )
 
 

@@ -183,10 +183,10 @@ def test_extra_run_and_scheduled_run_wait_for_the_same_lock(place, start, client
 
 
 CALLS_THAT_OVERLAP = """
-import time
+import os, time
 from raftkv import Client
 
-client = Client()
+client = Client(os.environ["RAFTKV_URL"])
 
 def send(mail):
     running = client.incr("limited/running")

@@ -193,6 +193,7 @@ SAMPLES = [
         {b"q/.jobs/first": b"value of first", b"q/.taken/first": None},
     ),
     Sample(operation(Code.RETURN_JOB_BY_PREFIX, name=b"other", lease=HOLDER), {}, Status.NOT_DONE),
+    Sample(operation(Code.RETURN_JOB_BY_PREFIX, lease=NEWCOMER), {}, Status.NOT_DONE),
     Sample(operation(Code.ACK_JOB, **_OF_FIRST), _FIRST_GONE),
     Sample(_START, {b"q/.taken/first": b"started 99 host:7"}),
     Sample(
