@@ -48,6 +48,7 @@ _OF_ORDER: Final = ORDER.removeprefix(TAKEN)
 _OF_PAUSE: Final = PAUSE.removeprefix(TAKEN)
 _OF_LIMITS: Final = LIMITS.removeprefix(TAKEN), RATE_COUNT.removeprefix(TAKEN)
 _ORDER_ITEM_BYTES: Final = 350
+_LIMIT_BYTES: Final = 300
 _LARGE_BYTES: Final = 16 << 10
 _SLACK: Final = 4
 """A queue's heaps are rebuilt when they have more than three items for each job, plus this number. A transaction adds
@@ -353,6 +354,7 @@ class JobIndex:
                 self._dormant.discard(name + TAKEN + id)
             return
         if id in _OF_LIMITS:
+            self.heap_bytes += created * _LIMIT_BYTES
             self.limits.update(name)
             return
         self._control_keys += created

@@ -26,7 +26,7 @@ from raftkv.common.protocol.revisions import to_etcd
 from raftkv.core.state.coordination.locks import next_holder
 from raftkv.core.state.machine import StateMachine
 from raftkv.core.state.record import create_revision_of, lease_of
-from raftkv.server.services.coordination.timer import Timer
+from raftkv.server.services.coordination.refill_timer import RefillTimer
 from raftkv.server.services.requests.proposer import Proposer
 
 _OFFER_S: Final = 0.25
@@ -126,7 +126,7 @@ class Waits:
         self._with_offers: dict[bytes, None] = {}
         """The queues that may have offers."""
         self._clock = _LogClock()
-        self.timer = Timer()
+        self.timer = RefillTimer()
         """Says when to call `offer_throttled`."""
 
     def ask(self, machine: StateMachine, waiter: Waiter, takes_turns: bool = True) -> int:

@@ -1,4 +1,7 @@
-"""Wakes one thread at a time that other threads choose, more exactly than the member's ticks (ticker.py) could."""
+"""Wakes a thread when the rate of a queue allows the next job (waits.py).
+
+The member's ticks would be too coarse: they would cost a queue with one job a second a tenth of its rate.
+"""
 
 import math
 import time
@@ -9,7 +12,7 @@ from raftkv.common.system import timed_waits
 _LONGEST_WAIT_S: Final = 3600.0
 
 
-class Timer:
+class RefillTimer:
     """One thread calls `wait`. The other methods are safe from any thread."""
 
     def __init__(self) -> None:
