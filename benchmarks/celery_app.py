@@ -1,7 +1,8 @@
 """The application of benchmarks/celery_tasks.py. Each run of a task appends its number to a file.
 
 The environment has the URLs BROKER and BACKEND, and the file RUNS. A run with faults adds the KEY_PREFIX, and the time
-of a LEASE or the file GATE.
+of a LEASE or the file GATE. ACKS_EARLY chooses Celery's default acknowledgement, and NO_MARKS makes a worker behave as
+in a cluster that lacks started marks.
 """
 
 import fcntl
@@ -12,10 +13,11 @@ from concurrent.futures import ThreadPoolExecutor
 
 from celery import Celery, Task, chain, chord, signals
 
+from raftkv.client import internal
 from raftkv.contrib.celery.calls import StoreFull
 
 app = Celery("benchmark", broker=os.environ["BROKER"], backend=os.environ.get("BACKEND"))
-app.conf.task_acks_late = True
+app.conf.task_acks_late = "ACKS_EARLY" not in os.environ
 if os.environ["BROKER"].startswith("amqp"):
     app.conf.update(task_default_queue_type="quorum", broker_transport_options={"confirm_publish": True})
 if _PREFIX := os.environ.get("KEY_PREFIX"):
@@ -24,6 +26,8 @@ if _PREFIX := os.environ.get("KEY_PREFIX"):
 if _LEASE_S := int(os.environ.get("LEASE", 0)):
     app.conf.task_track_started = True
     app.conf.broker_transport_options["ttl"] = _LEASE_S
+if "NO_MARKS" in os.environ:
+    internal.can_mark = lambda store: False
 _RUNS = os.open(os.environ["RUNS"], os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 
 

@@ -2,6 +2,7 @@
 
 python -m benchmarks.celery_tasks [--tasks N] [--rounds N]    needs rabbitmq-server, redis-server, and the package redis
 python -m benchmarks.celery_tasks --chord [--tasks N]         the time of a chord beside Redis
+python -m benchmarks.celery_tasks --marks [--tasks N]         the price of keeping tasks that are acknowledged early
 python -m benchmarks.celery_tasks --kills [--tasks N]         exits with 1 if a task is lost or wrongly repeated
 
 --kills runs on the files of `raftkv setup`, with the rights that `raftkv app add` gives. It kills and pauses workers,
@@ -174,6 +175,26 @@ def compare(count: int, rounds: int) -> None:
         print(f"| {name} |", *(f"{statistics.median(column):,.0f} |" for column in zip(*rows, strict=True)))
 
 
+def compare_marks(count: int, rounds: int) -> None:
+    """Print how fast a full queue is run without `task_acks_late`, and with how many writes."""
+    kinds = {"deleted at its start": {"NO_MARKS": "1"}, "marked as started": {}}
+    results = defaultdict(list)
+    with raftkv() as (url, _), Client(url) as client:
+        for name in [*kinds] * rounds:
+            with Application(url, ACKS_EARLY="1", **kinds[name]) as app:
+                app.sender("send", count, _THREADS).wait()
+                before = client.range(prefix="none").revision
+                app.worker("--without-mingle", "--without-heartbeat")
+                app.wait_for(count)
+                wait_until(lambda: not client.queue("celery/queues/celery").count(), "all tasks are acknowledged")
+                times = app.times()
+                writes = client.range(prefix="none").revision - before
+                results[name].append((count / (times[-1] - times[0]), writes / count))
+    for name, rows in results.items():
+        rate, writes_per_task = map(statistics.median, zip(*rows, strict=True))
+        print(f"a task is {name}: {rate:,.0f} tasks a second, {writes_per_task:.2f} writes for each")
+
+
 def compare_chords(count: int) -> None:
     for name, running in {"raftkv, three nodes": raftkv, "one Redis with its defaults": redis}.items():
         with running() as (url, _), Application(url, BACKEND=url) as app:
@@ -287,6 +308,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--kills", action="store_true")
     parser.add_argument("--chord", action="store_true")
+    parser.add_argument("--marks", action="store_true")
     parser.add_argument("--tasks", type=int, help="default: 3000; 4000 with --kills; 1000 with --chord")
     parser.add_argument("--rounds", type=int, default=3)
     arguments = parser.parse_args()
@@ -294,6 +316,8 @@ def main() -> int:
         return int(bool(run_with_kills(arguments.tasks or 4000) + run_with_restarts()))
     if arguments.chord:
         compare_chords(arguments.tasks or 1000)
+    elif arguments.marks:
+        compare_marks(arguments.tasks or 3000, arguments.rounds)
     else:
         compare(arguments.tasks or 3000, arguments.rounds)
     return 0

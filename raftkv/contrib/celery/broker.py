@@ -21,12 +21,23 @@ from uuid import uuid4
 
 from celery import current_app
 from click import get_current_context
+from kombu.exceptions import OperationalError
 from kombu.utils import json
 
-from raftkv import Absent, Client, OutcomeUnknown, Put, Queue
-from raftkv.client.internal import cancel_all, counting, first_id, run_on_store, touch_lease
+from raftkv import Absent, Client, Error, OutcomeUnknown, Put, Queue
+from raftkv.client.internal import (
+    StartedJob,
+    cancel_all,
+    counting,
+    first_id,
+    new_thread,
+    remove_finished,
+    run_on_store,
+    touch_lease,
+)
 from raftkv.contrib.celery import pieces
 from raftkv.contrib.celery.calls import Purpose, await_client, call, write
+from raftkv.contrib.common import outlast_refusals
 from raftkv.contrib.eviction import warn_of_eviction
 
 LARGE: Final = "/large"
@@ -120,6 +131,15 @@ class Broker:
         with counting(f"messages purged from {name}", is_wanted=_runs_purge_command()) as progress:
             cancelled: int = call(run_on_store, self.client, cancel_all, self.queue_key(name).encode(), progress)
         return cancelled
+
+    def remove_in_background(self, job: StartedJob) -> None:
+        """Remove the job of a task that has ended after its connection was closed."""
+
+        def remove() -> None:
+            with suppress(Error, OperationalError):  # the job stays among the failed ones
+                outlast_refusals(lambda: run_on_store(self.client, remove_finished, job))
+
+        new_thread("raftkv-celery-finish", remove).start()
 
     def _sent_key(self, queue: str, message: dict[str, Any]) -> str | None:
         """If the running task sends its own retry or its successor, return a key that is the same in each run of the

@@ -1,11 +1,12 @@
-"""Keeps a worker from beginning a task that it no longer holds.
+"""Keeps a worker from beginning a task that it no longer holds, and tells the channel when a task begins and ends.
 
 A task waits in the worker for its countdown, for a rate limit, or for a free place in the pool. Meanwhile the worker
-may be paused or cut off, and another one gets the task. Celery has no hook for dropping a task silently, so the request
-gets a check at the last moment at which its pool allows one.
+may be stopped or cut off, so that another one gets the task, or the queue may be paused. Celery has no hook for
+dropping a task silently, so the request gets a check at the last moment at which its pool allows one.
 """
 
 import sys
+from collections.abc import Callable
 from functools import lru_cache, partial
 from typing import Any
 
@@ -29,6 +30,9 @@ def guard(sender: Any, request: Any, **_: object) -> None:
 @lru_cache(4096)
 def _guarded(base: Any) -> type:
     class Request(base):
+        raftkv_note_end: Callable[[], None] | None = None
+        """For a running task that Celery has acknowledged at its start: removes its job."""
+
         def execute_using_pool(self, pool: Any, **options: Any) -> Any:
             if _drop_if_lost(self):
                 return None
@@ -45,13 +49,33 @@ def _guarded(base: Any) -> type:
                 raise sys.modules["greenlet"].GreenletExit if pool.is_green else TaskRevokedError(self.id)
             self.message.channel.note_begun(self.message.delivery_tag)
             self.raftkv_activity.note_start()
+            if not self.task.acks_late:
+                self.raftkv_note_end = self.message.channel.acknowledge_early(self.message.delivery_tag)
             super().on_accepted(*arguments, **options)
+
+        def on_success(self, failed__retval__runtime: Any, **options: Any) -> Any:
+            outcome = super().on_success(failed__retval__runtime, **options)
+            if not failed__retval__runtime[0]:  # else Celery has called `on_failure`
+                _note_end(self)
+            return outcome
+
+        def on_timeout(self, soft: bool, timeout: float) -> None:
+            super().on_timeout(soft, timeout)
+            if not soft:
+                _note_end(self)
+
+        def _announce_revoked(self, *arguments: Any, **options: Any) -> None:
+            super()._announce_revoked(*arguments, **options)
+            _note_end(self)
 
         def on_failure(self, *arguments: Any, **options: Any) -> Any:
             """Record that the task has begun, so that the attempt counts. A process of the pool may die before it
             reports the task's start, for example while it unpickles the task."""
             self.message.channel.note_begun(self.message.delivery_tag)
-            return super().on_failure(*arguments, **options)
+            outcome = super().on_failure(*arguments, **options)
+            if not self._already_cancelled:  # by a cold shutdown, whose end sets the job aside
+                _note_end(self)
+            return outcome
 
         def _success_was_stored(self) -> Any:
             """Return False for a part of a chord, so that it runs again. Celery 5.7 acknowledges a task whose process
@@ -62,6 +86,13 @@ def _guarded(base: Any) -> type:
     return Request
 
 
+def _note_end(request: Any) -> None:
+    """Call this after Celery has stored the task's last state, so that a worker that dies in between loses nothing."""
+    if (note_end := request.raftkv_note_end) is not None:
+        request.raftkv_note_end = None
+        note_end()
+
+
 def _is_prefork(pool: Any) -> bool:
     return bool(pool.uses_semaphore)
 
@@ -69,7 +100,7 @@ def _is_prefork(pool: Any) -> bool:
 def _drop_if_lost(request: Any) -> bool:
     if request.message.channel.confirm(request.message.delivery_tag):
         return False
-    LOG.info("raftkv: task %s stays in its queue, since this worker's lease or right may have ended", request.id)
+    LOG.info("raftkv: task %s stays in its queue: it is paused, or this worker's lease or right has ended", request.id)
     state.task_ready(request)
     if _is_prefork((consumer := request.raftkv_consumer).pool) and consumer.hub:
         consumer.call_soon(consumer.controller.semaphore.release)

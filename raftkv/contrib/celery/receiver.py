@@ -5,6 +5,9 @@ Each message is a job of a work queue. The receiver's thread takes a job, append
 *settles* it: as in AMQP, it either acknowledges the message or returns it to its queue. Until then the worker *holds*
 the job by a lease. If the lease ends, another worker gets the job.
 
+Without `task_acks_late`, Celery acknowledges a task at its start, so that it never runs again. The receiver then marks
+the job as started, and holds it until the task ends. If the lease ends first, the cluster sets the job aside.
+
 The client's `Dispatcher` decides when and in which batches jobs are taken and settled.
 """
 
@@ -24,11 +27,12 @@ from kombu.utils import json
 
 from raftkv import AsyncClient, AsyncJob, AsyncQueueGroup, AsyncWatch, Compacted, Delete, Error
 from raftkv.client import internal
-from raftkv.client.internal import JOBS, MAX_TTL_S, Activity, Dispatcher, Reporter, earlier_attempts
+from raftkv.client.internal import JOBS, MAX_TTL_S, Activity, Dispatcher, Reporter, StartedJob, earlier_attempts
 from raftkv.contrib.celery import pieces
 from raftkv.contrib.celery.broker import LARGE, RAW, Broker
 from raftkv.contrib.celery.calls import UNSTORED
 from raftkv.contrib.celery.loop_thread import LoopThread
+from raftkv.contrib.celery.pauses import Pauses
 from raftkv.contrib.common import (
     LOG,
     PAUSE_S,
@@ -73,6 +77,10 @@ class Delivery:
     is_released: bool = False
     """Whether an operator has taken the job from this worker with RELEASE."""
     reporter: Reporter | None = None
+    started: StartedJob | None = None
+    """Set once the job's mark as started is being sent."""
+    has_ended: bool = False
+    """Whether a task that Celery has acknowledged at its start has ended."""
 
     def activity(self) -> Activity | None:
         """Return what the worker is doing with the task; None until Celery has received it."""
@@ -113,6 +121,8 @@ class Receiver:
         """Queue and id of a job -> cluster id and token, for finished tasks whose acknowledgement the cluster has not
         confirmed. If this worker takes such a job again, it only repeats the acknowledgement. But the task runs again
         if an operator has retried it, or if the cluster's id has changed: a restored cluster may lack its result."""
+        self._pauses = Pauses(broker.queue_key)
+        self._is_closed = False
         self._process = os.getpid()
         self.failure: BaseException | None = None
         """The exception that has ended a consumer. The connection's thread raises it."""
@@ -123,6 +133,7 @@ class Receiver:
         self._thread = LoopThread()
         self._dispatcher = Dispatcher(self._thread.loop, _wait_for_right)
         self._client = self.run(self._connect())
+        self.start(self._follow_pauses())
 
     async def _connect(self) -> AsyncClient:
         __traceback_hide__ = True  # from error reports, since the options may have the URL's password
@@ -186,6 +197,43 @@ class Receiver:
 
         self._dispatcher.defer(send, len(self._held))
 
+    def acknowledge_early(self, tag: str) -> Callable[[], None] | None:
+        """Make sure with the next batch that a task never runs again by itself. Returns the function to call when the
+        task has ended, also after `close`; None if the message has no job."""
+        if (delivery := self._held.get(tag)) is None:
+            return None
+        self._dispatcher.defer(partial(self._send_start, delivery), len(self._held))
+        return partial(self._note_end, delivery)
+
+    def _send_start(self, delivery: Delivery) -> bool:
+        if (job := delivery.job) is None or self._held.get(delivery.tag) is not delivery:
+            return False
+        is_done = delivery.has_ended and delivery.task_id not in UNSTORED.task_ids  # then one write is enough
+        if is_done or not internal.can_mark(job.ticket.store):
+            self._send_settlement(self._held.pop(delivery.tag), True)
+        else:
+            id = job.ticket.job.id
+            delivery.started = StartedJob(job.queue, id, job.ticket.lease.id, job.token, delivery.cluster_id)
+            self._dispatcher.settle(job, _mark_started(job, delivery.started), is_ack=True)
+        return True
+
+    def _note_end(self, delivery: Delivery) -> None:
+        def send() -> bool:
+            if self._held.get(delivery.tag) is delivery:
+                self._send_settlement(self._held.pop(delivery.tag), True)
+            return False  # the job has made room for another one at its start
+
+        delivery.has_ended = True
+        with suppress(RuntimeError):  # the loop is closed
+            self._dispatcher.defer(send, len(self._held))
+        if self._is_closed and delivery.started:  # Celery has reconnected while the task ran
+            self._broker.remove_in_background(delivery.started)
+
+    async def _follow_pauses(self) -> None:
+        while True:
+            await asyncio.sleep(Pauses.INTERVAL_S)
+            await self._pauses.read(self._client, {each.queue for each in self._held.values() if not each.started})
+
     def mark_dead_letter(self, tag: str, failure: BaseException | None = None) -> None:
         """Make `settle` move the job to the queue's failed jobs instead of deleting it."""
         if delivery := self._held.get(tag):
@@ -198,8 +246,12 @@ class Receiver:
             delivery.reporter = reporter
 
     def may_begin(self, tag: str) -> bool:
-        """Whether it is certain that no other worker has the job, and no settlement of its queue is being refused."""
-        job = delivery.job if (delivery := self._held.get(tag)) else None
+        """Whether it is certain that no other worker has the job, and its queue is neither paused nor refusing a
+        settlement."""
+        delivery = self._held.get(tag)
+        if delivery is None or self._pauses.is_paused(delivery.queue, delivery.arrived_at):
+            return False
+        job = delivery.job
         return bool(job and job.remaining and job.queue not in self._dispatcher.refused_queues())
 
     def clear_wakeup(self) -> None:
@@ -222,6 +274,7 @@ class Receiver:
                     task.cancel()
                 await asyncio.wait(tasks)
 
+        self._is_closed = True
         self.run(finish())
         self._thread.stop()
         self.wakeup_socket.close()
@@ -269,6 +322,8 @@ class Receiver:
         elif first:  # the lease was lost, but Celery still has the first delivery
             first.job = job
             job.ticket.report_with(first.activity)
+            if first.started:  # the mark has come too late for the former hold
+                self._send_start(first)
         elif done_in and done_in == delivery.cluster_id and put_at <= done_token:
             delivery.payload = json.loads(value or "{}")
             self._send_settlement(delivery, True)
@@ -390,7 +445,8 @@ class Receiver:
             )
             self._dispatcher.settle(job, internal.set_aside(job, reason, failure))
         elif is_done:
-            self._dispatcher.settle(job, self._ack(delivery, job), is_ack=True)
+            ack = self._ack if delivery.started is None else partial(self._ack_started, delivery.started)
+            self._dispatcher.settle(job, ack(delivery, job), is_ack=True)
         else:
             self._dispatcher.settle(job, job.release(delay, count_attempt=count_attempt))
 
@@ -406,6 +462,25 @@ class Receiver:
             await _retry(partial(internal.remove_with, job, deletion))
         await job.ack()
         self._unconfirmed.pop(tag, None)
+
+    async def _ack_started(self, started: StartedJob, delivery: Delivery, job: AsyncJob[bytes]) -> None:
+        try:
+            await self._ack(delivery, job)
+        except Error:  # the job may have been set aside
+            await _retry(partial(internal.remove_finished, job.ticket.store, started))
+
+
+async def _mark_started(job: AsyncJob[bytes], started: StartedJob) -> None:
+    async def attempt() -> None:
+        while internal.can_mark(job.ticket.store):  # else a cluster of an earlier release has been restored
+            try:
+                await internal.mark_started(job.ticket.store, started)
+                return
+            except Error as error:
+                if not await job.ticket.pause_if_refused(error):
+                    raise
+
+    await _retry(attempt)
 
 
 def _wait_for_right(error: Error) -> bool:

@@ -10,6 +10,8 @@ The transport has these limits and rare cases:
   is too large for a transaction, the worker delays the task by 30 seconds instead.
 * If the cluster refuses an acknowledgement, the worker retries it, and starts no further task from that queue until the
   acknowledgement succeeds. If the worker exits or its lease expires first, a task that it has started can run again.
+* A worker notices a pause of its queues within about a second. It keeps a task with a countdown or a rate limit until
+  the task is due, and then returns it to the paused queue.
 * A worker that is denied access may miss commands such as `revoke` until it has access again.
 * If a queue with `expires` (or `event_queue_expires`) has had no consumer and has not been declared for that long, any
   running worker deletes the queue and its messages, and logs the number of messages.
@@ -274,6 +276,16 @@ class Channel(virtual.Channel):
 
     def note_begun(self, delivery_tag: str) -> None:
         self._not_begun.discard(delivery_tag)
+
+    def acknowledge_early(self, delivery_tag: str) -> Callable[[], None] | None:
+        """Call `Receiver.acknowledge_early` for a task that begins. Celery's own acknowledgement then has no effect."""
+        if delivery_tag not in self._unacked or not self._transport.is_receiving:
+            return None
+        self._unacked.discard(delivery_tag)
+        note_end = self._transport.receiver.acknowledge_early(delivery_tag)
+        if self._inbox:
+            self._transport.receiver.wake_connection()
+        return note_end
 
     def confirm(self, delivery_tag: str) -> bool:
         """Whether the message's task may begin (`Receiver.may_begin`). If not, it goes back to its queue."""

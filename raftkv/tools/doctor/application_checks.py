@@ -169,7 +169,7 @@ def _advice_for_job(view: ExaminedCluster, queue: bytes, hold: wire.Hold) -> str
     if hold.state == wire.HoldReport.PREFETCHED:
         advice = (
             f"`celery inspect active` shows the task that blocks it. If that task hangs, {_KILL_WORKER}. Without "
-            f"task_acks_late, this loses the running tasks. {_TERMINATE}."
+            f"task_acks_late, this sets the running tasks aside. {_TERMINATE}."
         )
         return _with_release(view, hold, advice, "To give the prefetched task to another worker", queue, hold.name)
     if hold.task.name:

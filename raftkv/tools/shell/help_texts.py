@@ -261,7 +261,8 @@ DETAILS: Final[Mapping[str, Details]] = {
         "Otherwise the command prints (nil). The result is shown as it is stored, which is JSON by default."
     ],
     "PAUSE": [
-        "Jobs that workers have already taken may finish. Jobs can still be added, and their delays and expiry go on. "
+        "Jobs that workers have already taken may finish, but Celery's workers start none of their reserved tasks. "
+        "Jobs can still be added, and their delays and expiry go on. "
         "The pause lasts until RESUME, even if the queue is empty. The command prints 0 if the queue is paused already."
     ],
     "LIMIT": [

@@ -277,9 +277,9 @@ class AsyncQueue[V](AsyncConsumer[V]):
         """Why a worker has set this job of `failed` aside. Returns None if there is no such job, or no record.
 
         A job has no record if its last worker died, used `take` without `Job.fail`, or could not write the record
-        because the store was full, or if a forced `cancel` has set the job aside. A Celery worker writes a record only
-        for a task that it does not know or cannot read. A record is deleted when you retry or discard the job, or after
-        30 days.
+        because the store was full, or if a forced `cancel` has set the job aside. A task of Celery has a record only
+        if a worker does not know it or cannot read it, or if its worker has stopped after an early acknowledgement. A
+        record is deleted when you retry or discard the job, or after 30 days.
         """
         return await read_record(self._store, self._jobs.name, _id_bytes(id))
 
@@ -478,8 +478,8 @@ class Queue[V](Consumer[AsyncQueue[V], V]):
         """Why a worker has set this job of `failed` aside. Returns None if there is no such job, or no record.
 
         A job has no record if its last worker died, used `take` without `Job.fail`, or could not write the record
-        because the store was full, or if a forced `cancel` has set the job aside. A Celery worker writes a record only
-        for a task that it does not know or cannot read. A record is deleted when you retry or discard the job, or after
-        30 days.
+        because the store was full, or if a forced `cancel` has set the job aside. A task of Celery has a record only
+        if a worker does not know it or cannot read it, or if its worker has stopped after an early acknowledgement. A
+        record is deleted when you retry or discard the job, or after 30 days.
         """
         return self._portal.call(self._twin.failure(id))

@@ -13,6 +13,7 @@ from raftkv.tools.shell.commands.clients import clients
 from raftkv.tools.shell.commands.interventions import cancel_by_force, release
 from raftkv.tools.shell.commands.queues import cancel, discard, queues, retry
 from tests.modules.contrib.celery.conftest import jobs
+from tests.modules.contrib.programs.gates import Gate
 from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
 
@@ -165,3 +166,30 @@ def test_consumer_leaves_a_released_job_to_the_others(app, connection, client, p
     assert queue.get() is None
     with connection.clone() as other:
         assert wait_until(Queue("celery")(other).get, "another consumer gets the job").body == first.body
+
+
+def test_reserved_task_returns_without_an_attempt_once_its_queue_is_paused(app, connection, client, prefix):
+    queue = jobs(client, prefix)
+    app.tasks["echo"].apply_async([1], countdown=60)
+    message = Queue("celery")(connection).get()
+    assert message.channel.confirm(message.delivery_tag)
+    queue.pause()
+    wait_until(lambda: not message.channel.confirm(message.delivery_tag), "the worker does not begin the task")
+    wait_until(lambda: queue.stats().waiting == 1, "the task is back")
+    queue.resume()
+    again = Queue("celery")(connection).get()
+    assert again.channel.confirm(again.delivery_tag)
+    assert not again.delivery_info["redelivered"]
+
+
+@slow_test
+def test_tasks_with_a_countdown_wait_for_the_end_of_a_pause(app, worker, client, prefix, tmp_path):
+    gate, queue = Gate(tmp_path / "gate", is_open=True), jobs(client, prefix)
+    worker("--without-mingle")
+    results = [app.tasks["wait"].apply_async([gate.name], countdown=8) for _ in range(5)]
+    wait_until(lambda: queue.stats().running == 5, "the worker has reserved the tasks")
+    queue.pause()
+    wait_until(lambda: queue.stats().waiting == 5, "the tasks are due, and back in the queue")
+    assert gate.runs == 0
+    queue.resume()
+    assert [result.get(30) for result in results] == ["passed"] * 5
