@@ -62,7 +62,8 @@ class Error(Exception):
     def _copy(self) -> Error:
         """Return an equal error without a traceback. An object that stores an error stores and raises only copies: the
         frames of a traceback refer to that object, so only the garbage collector could free it."""
-        copy = type(self).__new__(type(self), *self.args)
+        copy = type(self).__new__(type(self))
+        copy.args = self.args
         vars(copy).update(vars(self))
         if self.__cause__ is not None:
             copy.__cause__ = self.__cause__

@@ -23,6 +23,7 @@ FEATURES: Final = [
     "raftkv.client.coordination.queues.acking",
     "raftkv.client.coordination.queues.consumers",
     "raftkv.client.coordination.queues.jobs",
+    "raftkv.client.coordination.queues.options",
     "raftkv.client.coordination.queues.queue",
     "raftkv.client.coordination.schedules.cron",
     "raftkv.client.coordination.schedules.schedule",

@@ -9,7 +9,7 @@ from pathlib import Path
 import grpc
 import pytest
 
-from raftkv import Client, Error, NotHeld
+from raftkv import Client, Error, NotApplied, NotHeld
 from raftkv.client.guards import Guard
 from raftkv.common.protocol.versions import GUARDS_VERSION
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -136,6 +136,17 @@ def test_order_and_pause_work_in_a_mixed_cluster(client):
         assert queue.take(0) is None
         assert client.transaction(then=job.acking())
     assert not client.keys("ordered/")
+
+
+@pytest.mark.parametrize("leader", [OLD, NEW])
+def test_worker_that_keeps_results_is_refused_before_it_takes_a_job(client):
+    queue = client.queue("kept", keep=60)
+    id = queue.put(1)
+    with pytest.raises(NotApplied, match="upgrade"):
+        queue.work(print)
+    assert queue.job(id).attempts == 0
+    client.queue("kept").take().ack()
+    assert queue.wait(id) is None
 
 
 @LEADERS

@@ -7,7 +7,7 @@ from raftkv.client.features import LAZY_MODULES
 
 __lazy_modules__ = LAZY_MODULES
 
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from datetime import tzinfo
 from typing import Any, Literal, overload
@@ -29,6 +29,7 @@ from raftkv.client.coordination.holds.semaphores import AsyncSemaphore, Semaphor
 from raftkv.client.coordination.holds.tickets import Stop
 from raftkv.client.coordination.queues.consumers import AsyncQueueGroup, QueueGroup, group_selector
 from raftkv.client.coordination.queues.jobs import Jobs
+from raftkv.client.coordination.queues.options import NO_OPTIONS, WorkerOptions, checked_options
 from raftkv.client.coordination.queues.queue import AsyncQueue, Queue, QueueStats, stats_of
 from raftkv.client.coordination.schedules.cron import CronSchedule
 from raftkv.client.coordination.schedules.schedule import IntervalSchedule, Schedule
@@ -132,21 +133,49 @@ class CoordinationMethods(BaseClient):
 
     @overload
     def queue(
-        self, name: str | bytes, codec: Literal["json"] = "json", ttl: Seconds = TTL_S, max_attempts: int | None = None
+        self,
+        name: str | bytes,
+        codec: Literal["json"] = "json",
+        ttl: Seconds = TTL_S,
+        max_attempts: int | None = None,
+        *,
+        keep: Seconds | None = None,
+        backoff: Sequence[Seconds] | None = None,
     ) -> Queue[Any]: ...
 
     @overload
     def queue(
-        self, name: str | bytes, codec: Literal["text"], ttl: Seconds = TTL_S, max_attempts: int | None = None
+        self,
+        name: str | bytes,
+        codec: Literal["text"],
+        ttl: Seconds = TTL_S,
+        max_attempts: int | None = None,
+        *,
+        keep: Seconds | None = None,
+        backoff: Sequence[Seconds] | None = None,
     ) -> Queue[str]: ...
 
     @overload
     def queue[V](
-        self, name: str | bytes, codec: Functions[V], ttl: Seconds = TTL_S, max_attempts: int | None = None
+        self,
+        name: str | bytes,
+        codec: Functions[V],
+        ttl: Seconds = TTL_S,
+        max_attempts: int | None = None,
+        *,
+        keep: Seconds | None = None,
+        backoff: Sequence[Seconds] | None = None,
     ) -> Queue[V]: ...
 
     def queue(
-        self, name: str | bytes, codec: Choice = "json", ttl: Seconds = TTL_S, max_attempts: int | None = None
+        self,
+        name: str | bytes,
+        codec: Choice = "json",
+        ttl: Seconds = TTL_S,
+        max_attempts: int | None = None,
+        *,
+        keep: Seconds | None = None,
+        backoff: Sequence[Seconds] | None = None,
     ) -> Queue[Any]:
         """Return the work queue with this name. `codec` converts the jobs, as for `view`. If a worker dies, its job is
         free again after `ttl` seconds. A job that was taken `max_attempts` times and not acknowledged is set aside.
@@ -154,17 +183,37 @@ class CoordinationMethods(BaseClient):
         An attempt also counts if its worker has died. If you close the client during a `take`, no attempt is counted
         for a job that `take` has not returned yet, provided that the cluster responds within a second.
 
+        With `keep`, a job that this object's workers acknowledge stays `"done"` for so many seconds, and `job` and
+        `wait` return what the handler of `work` has returned. The result is encoded with `codec`. After `ack`, `acking`
+        or a `with` block, it is None. Until all members run 3.0.0 or later, such workers are refused.
+
+        `backoff` has the seconds for which a job is delayed after its first failed attempt, its second, and so on. The
+        last delay repeats. By default, the delay doubles from 1 to at most 60 seconds. `keep` and the delays are
+        rounded up to whole seconds.
+
         The queue's keys begin with `<name>/`. The name may contain slashes, but none of its segments may be `.jobs` or
         `.taken`.
         """
+        options = NO_OPTIONS if keep is None and backoff is None else checked_options(keep, backoff)
         kept = self._queues.get((type(name), name)) if isinstance(name, (str, bytes)) else None
-        if kept and kept.codec is codec and kept.ttl is ttl and kept.max_attempts is max_attempts:
+        if (
+            kept
+            and kept.codec is codec
+            and kept.ttl is ttl
+            and kept.max_attempts is max_attempts
+            and kept.options == options
+        ):
             return kept.queue  # type: ignore[no-any-return]
-        return self._keep_queue(name, codec, ttl, max_attempts, self._new_queue(name, codec, ttl, max_attempts))
+        queue = self._new_queue(name, codec, ttl, max_attempts, options)
+        return self._keep_queue(name, codec, ttl, max_attempts, options, queue)
 
-    def _new_queue(self, name: str | bytes, codec: Choice, ttl: Seconds, max_attempts: int | None) -> Queue[Any]:
+    def _new_queue(
+        self, name: str | bytes, codec: Choice, ttl: Seconds, max_attempts: int | None, options: WorkerOptions
+    ) -> Queue[Any]:
         attempts = None if max_attempts is None else checked_number("max_attempts", max_attempts)
-        return Queue(self._portal, AsyncQueue(self._renewer, checked_name(name), codec, checked_ttl(ttl), attempts))
+        return Queue(
+            self._portal, AsyncQueue(self._renewer, checked_name(name), codec, checked_ttl(ttl), attempts, options)
+        )
 
     @overload
     def queue_group(
@@ -176,6 +225,8 @@ class CoordinationMethods(BaseClient):
         *,
         prefix: str | bytes | None = None,
         ordered: bool = False,
+        keep: Seconds | None = None,
+        backoff: Sequence[Seconds] | None = None,
     ) -> QueueGroup[Any]: ...
 
     @overload
@@ -188,6 +239,8 @@ class CoordinationMethods(BaseClient):
         *,
         prefix: str | bytes | None = None,
         ordered: bool = False,
+        keep: Seconds | None = None,
+        backoff: Sequence[Seconds] | None = None,
     ) -> QueueGroup[str]: ...
 
     @overload
@@ -200,6 +253,8 @@ class CoordinationMethods(BaseClient):
         *,
         prefix: str | bytes | None = None,
         ordered: bool = False,
+        keep: Seconds | None = None,
+        backoff: Sequence[Seconds] | None = None,
     ) -> QueueGroup[V]: ...
 
     def queue_group(
@@ -211,6 +266,8 @@ class CoordinationMethods(BaseClient):
         *,
         prefix: str | bytes | None = None,
         ordered: bool = False,
+        keep: Seconds | None = None,
+        backoff: Sequence[Seconds] | None = None,
     ) -> QueueGroup[Any]:
         """Return a group of queues with a common `take` and `work`. The other arguments are those of `queue`.
 
@@ -222,8 +279,10 @@ class CoordinationMethods(BaseClient):
         """
         attempts = None if max_attempts is None else checked_number("max_attempts", max_attempts)
         selector = group_selector(names, prefix, ordered)
+        options = checked_options(keep, backoff)
         return QueueGroup(
-            self._portal, AsyncQueueGroup(Jobs(self._renewer, selector, codec, checked_ttl(ttl), attempts))
+            self._portal,
+            AsyncQueueGroup(Jobs(self._renewer, selector, codec, checked_ttl(ttl), attempts, options=options)),
         )
 
     def queues(self) -> dict[bytes, QueueStats]:
@@ -445,21 +504,49 @@ class AsyncCoordinationMethods(BaseClient):
 
     @overload
     def queue(
-        self, name: str | bytes, codec: Literal["json"] = "json", ttl: Seconds = TTL_S, max_attempts: int | None = None
+        self,
+        name: str | bytes,
+        codec: Literal["json"] = "json",
+        ttl: Seconds = TTL_S,
+        max_attempts: int | None = None,
+        *,
+        keep: Seconds | None = None,
+        backoff: Sequence[Seconds] | None = None,
     ) -> AsyncQueue[Any]: ...
 
     @overload
     def queue(
-        self, name: str | bytes, codec: Literal["text"], ttl: Seconds = TTL_S, max_attempts: int | None = None
+        self,
+        name: str | bytes,
+        codec: Literal["text"],
+        ttl: Seconds = TTL_S,
+        max_attempts: int | None = None,
+        *,
+        keep: Seconds | None = None,
+        backoff: Sequence[Seconds] | None = None,
     ) -> AsyncQueue[str]: ...
 
     @overload
     def queue[V](
-        self, name: str | bytes, codec: Functions[V], ttl: Seconds = TTL_S, max_attempts: int | None = None
+        self,
+        name: str | bytes,
+        codec: Functions[V],
+        ttl: Seconds = TTL_S,
+        max_attempts: int | None = None,
+        *,
+        keep: Seconds | None = None,
+        backoff: Sequence[Seconds] | None = None,
     ) -> AsyncQueue[V]: ...
 
     def queue(
-        self, name: str | bytes, codec: Choice = "json", ttl: Seconds = TTL_S, max_attempts: int | None = None
+        self,
+        name: str | bytes,
+        codec: Choice = "json",
+        ttl: Seconds = TTL_S,
+        max_attempts: int | None = None,
+        *,
+        keep: Seconds | None = None,
+        backoff: Sequence[Seconds] | None = None,
     ) -> AsyncQueue[Any]:
         """Return the work queue with this name. `codec` converts the jobs, as for `view`. If a worker dies, its job is
         free again after `ttl` seconds. A job that was taken `max_attempts` times and not acknowledged is set aside.
@@ -467,17 +554,35 @@ class AsyncCoordinationMethods(BaseClient):
         An attempt also counts if its worker has died. If you close the client during a `take`, no attempt is counted
         for a job that `take` has not returned yet, provided that the cluster responds within a second.
 
+        With `keep`, a job that this object's workers acknowledge stays `"done"` for so many seconds, and `job` and
+        `wait` return what the handler of `work` has returned. The result is encoded with `codec`. After `ack`, `acking`
+        or a `with` block, it is None. Until all members run 3.0.0 or later, such workers are refused.
+
+        `backoff` has the seconds for which a job is delayed after its first failed attempt, its second, and so on. The
+        last delay repeats. By default, the delay doubles from 1 to at most 60 seconds. `keep` and the delays are
+        rounded up to whole seconds.
+
         The queue's keys begin with `<name>/`. The name may contain slashes, but none of its segments may be `.jobs` or
         `.taken`.
         """
+        options = NO_OPTIONS if keep is None and backoff is None else checked_options(keep, backoff)
         kept = self._queues.get((type(name), name)) if isinstance(name, (str, bytes)) else None
-        if kept and kept.codec is codec and kept.ttl is ttl and kept.max_attempts is max_attempts:
+        if (
+            kept
+            and kept.codec is codec
+            and kept.ttl is ttl
+            and kept.max_attempts is max_attempts
+            and kept.options == options
+        ):
             return kept.queue  # type: ignore[no-any-return]
-        return self._keep_queue(name, codec, ttl, max_attempts, self._new_queue(name, codec, ttl, max_attempts))
+        queue = self._new_queue(name, codec, ttl, max_attempts, options)
+        return self._keep_queue(name, codec, ttl, max_attempts, options, queue)
 
-    def _new_queue(self, name: str | bytes, codec: Choice, ttl: Seconds, max_attempts: int | None) -> AsyncQueue[Any]:
+    def _new_queue(
+        self, name: str | bytes, codec: Choice, ttl: Seconds, max_attempts: int | None, options: WorkerOptions
+    ) -> AsyncQueue[Any]:
         attempts = None if max_attempts is None else checked_number("max_attempts", max_attempts)
-        return AsyncQueue(self._renewer, checked_name(name), codec, checked_ttl(ttl), attempts)
+        return AsyncQueue(self._renewer, checked_name(name), codec, checked_ttl(ttl), attempts, options)
 
     @overload
     def queue_group(
@@ -489,6 +594,8 @@ class AsyncCoordinationMethods(BaseClient):
         *,
         prefix: str | bytes | None = None,
         ordered: bool = False,
+        keep: Seconds | None = None,
+        backoff: Sequence[Seconds] | None = None,
     ) -> AsyncQueueGroup[Any]: ...
 
     @overload
@@ -501,6 +608,8 @@ class AsyncCoordinationMethods(BaseClient):
         *,
         prefix: str | bytes | None = None,
         ordered: bool = False,
+        keep: Seconds | None = None,
+        backoff: Sequence[Seconds] | None = None,
     ) -> AsyncQueueGroup[str]: ...
 
     @overload
@@ -513,6 +622,8 @@ class AsyncCoordinationMethods(BaseClient):
         *,
         prefix: str | bytes | None = None,
         ordered: bool = False,
+        keep: Seconds | None = None,
+        backoff: Sequence[Seconds] | None = None,
     ) -> AsyncQueueGroup[V]: ...
 
     def queue_group(
@@ -524,6 +635,8 @@ class AsyncCoordinationMethods(BaseClient):
         *,
         prefix: str | bytes | None = None,
         ordered: bool = False,
+        keep: Seconds | None = None,
+        backoff: Sequence[Seconds] | None = None,
     ) -> AsyncQueueGroup[Any]:
         """Return a group of queues with a common `take` and `work`. The other arguments are those of `queue`.
 
@@ -535,7 +648,8 @@ class AsyncCoordinationMethods(BaseClient):
         """
         attempts = None if max_attempts is None else checked_number("max_attempts", max_attempts)
         selector = group_selector(names, prefix, ordered)
-        return AsyncQueueGroup(Jobs(self._renewer, selector, codec, checked_ttl(ttl), attempts))
+        options = checked_options(keep, backoff)
+        return AsyncQueueGroup(Jobs(self._renewer, selector, codec, checked_ttl(ttl), attempts, options=options))
 
     async def queues(self) -> dict[bytes, QueueStats]:
         """Return a mapping from each queue's name to its `Queue.stats()`. It includes the queues that have jobs,

@@ -247,7 +247,7 @@ def with_holds(when: Condition | Iterable[Condition]) -> tuple[list[Condition], 
 def _puts_of(part: Operation) -> list[Put]:
     if isinstance(part, Guarded):
         return [put for each in part.operations for put in _puts_of(each)]
-    return [part] if isinstance(part, Put) else part.puts() if isinstance(part, PutJob) else []
+    return [part] if isinstance(part, Put) else part.puts() if hasattr(part, "puts") else []
 
 
 def puts_in(operations: Iterable[RequestOp]) -> Iterator[PutRequest]:

@@ -17,11 +17,13 @@ from raftkv.client.keys.transactions import (
     Outcome,
     PutJob,
     as_operations,
+    puts_in,
     transaction_request,
     with_holds,
 )
 from raftkv.client.store import RemoteStore
-from raftkv.common.protocol.queue_keys import JOBS
+from raftkv.common.protocol.operations import FOR_PINGS
+from raftkv.common.protocol.queue_keys import JOBS, RESULT
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 
@@ -121,7 +123,9 @@ async def _send(
     while True:
         request, timed = transaction_request(guards, success, [Guarded(holds, failure)] if conditions else ())
         request.compare.extend(unchanged)
-        request.reserve = reserve
+        # Results need no more space than their jobs free, so they alone must not make the transaction wait for space.
+        has_only_results = timed and all(RESULT in put.key for put in puts_in([*request.success, *request.failure]))
+        request.reserve = FOR_PINGS if has_only_results else reserve
         response = await transact_guarded(store, tickets, request, timed)
         if response.succeeded:
             return Outcome(request, response)

@@ -148,7 +148,8 @@ class Consumer[A: AsyncConsumer[Any], V](Blocking[A]):
         """Call `handler` with one job after the other, until the event `stop` is set.
 
         A job is acknowledged when the handler returns, unless the handler has called `ack` or `release`. If it raises
-        an `Exception`, that is logged, and the job is retried after a delay that doubles from 1 to at most 60 seconds.
+        an `Exception`, that is logged, and the job is retried after the next delay of the queue's `backoff`. If the
+        queue has `keep`, the value that the handler returns is stored as the job's result.
         A handler that returns an awaitable, a generator or a future has not done its job, so `work` returns the job to
         the queue and raises WrongType.
 

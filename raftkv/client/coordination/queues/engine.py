@@ -21,7 +21,8 @@ from raftkv.client.coordination.queues.batches import Batch
 from raftkv.client.coordination.queues.crashes import CrashMarker
 from raftkv.client.coordination.queues.job_log import LOG, log_fields
 from raftkv.client.coordination.queues.job_ticket import ack_and_take
-from raftkv.client.coordination.queues.jobs import AsyncJob, Jobs, retry_delay
+from raftkv.client.coordination.queues.jobs import AsyncJob, Jobs
+from raftkv.client.coordination.queues.options import retry_delay
 from raftkv.client.coordination.queues.quarantine import Quarantine
 from raftkv.client.errors import Error, NotHeld
 from raftkv.client.failures import REFUSALS

@@ -12,18 +12,22 @@ from raftkv.client.coordination.holds.leases import LeaseRenewer, Undo
 from raftkv.client.coordination.holds.tickets import ReportLoss, Ticket, WaitQueue
 from raftkv.client.coordination.holds.waiting import POLL_S, Waiter
 from raftkv.client.coordination.queues.job_log import LOG, log_fields
+from raftkv.client.coordination.queues.kept_results import NOT_ENCODED, Ack, KeepingTake, after_refusal, outcome_of
 from raftkv.client.coordination.queues.selection import NamedQueues, QueueSelector
 from raftkv.client.discovery.search import Backoff
 from raftkv.client.errors import Error, NotApplied, OutcomeUnknown, has_timed_out, partly_done
 from raftkv.client.failures import REFUSALS
+from raftkv.client.keys.codecs import Codec
 from raftkv.client.pipeline.calls import Applied
 from raftkv.client.runtime.clock import now
 from raftkv.client.runtime.tasks import Signal, sleep
 from raftkv.client.store import RemoteStore, StoreCall
 from raftkv.common.protocol import signatures as ops
+from raftkv.common.protocol.job_results import NO_VALUE
 from raftkv.common.protocol.key_ranges import quoted
 from raftkv.common.protocol.operations import encode_arguments
 from raftkv.common.protocol.queue_keys import JOBS, TAKEN, TakenJob, decode_job
+from raftkv.common.protocol.versions import RESULTS_VERSION
 from raftkv.common.rpc import StatusCode
 from raftkv.common.system.unpatched_clock import monotonic
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -46,6 +50,8 @@ class JobSource(Protocol):
     selector: QueueSelector
     ttl: int
     max_attempts: int
+    keep: int
+    codec: Codec[Any]
     seems_empty: bool
 
 
@@ -72,11 +78,17 @@ class JobTicket(Ticket):
     is_set_aside = False
     """The cluster has confirmed that `release` has moved the job to the failed jobs."""
     _before_return: Undo | None = None
+    _outcome: bytes | None = None
+    """What the acknowledgement keeps of the job (protocol/job_results.py); None: nothing."""
 
     def __init__(self, jobs: JobSource, queue: WaitQueue, through_outages: bool) -> None:
         super().__init__(jobs.renewer, queue, jobs.name, jobs.ttl, JOBS)
         self._jobs = jobs
         self._through_outages = through_outages
+        if jobs.keep:
+            self._outcome = NO_VALUE
+            if self.store.state_version < RESULTS_VERSION:
+                self._request_kind = KeepingTake
 
     @property
     def queue(self) -> bytes:
@@ -196,10 +208,15 @@ class JobTicket(Ticket):
         self._before_return = before_return
         self.hold.handle(Event.START)
 
-    def mark_finished(self) -> None:
-        """From now on, `close` acknowledges the job, unless it is lost already."""
+    def mark_finished(self, result: object = None) -> None:
+        """From now on, `close` acknowledges the job, unless it is lost already. `result` is the handler's value."""
+        has_result = result is not None and self._outcome is not None
+        if has_result:  # the job is finished even if the codec is slow, or is interrupted
+            self._outcome = NOT_ENCODED
         # Read the identity first: after a restore, leases are lost before it changes.
         self.hold.finish(self.store.cluster.search.identity, self.lease.is_alive)
+        if has_result:
+            self._outcome = outcome_of(self._jobs.codec, result)
 
     def begin_transaction(self) -> None:
         """Call this before a transaction that may acknowledge the job, and `end_transaction` after it."""
@@ -215,8 +232,10 @@ class JobTicket(Ticket):
 
     # ---- settling ----------------------------------------------------------------------------------------------------
 
-    def _ack(self) -> ops.AckJob:
-        return ops.AckJob(self._name, self.lease.id, self.hold.revision, self.job.id)
+    def _ack(self) -> Ack:
+        if self._outcome is None:
+            return ops.AckJob(self._name, self.lease.id, self.hold.revision, self.job.id)
+        return ops.FinishJob(self._name, self._outcome, self.lease.id, self.hold.revision, self._jobs.keep, self.job.id)
 
     def _is_ack_void(self) -> bool:
         return not self.hold.may_send_ack(self.store.cluster.search.identity)
@@ -249,6 +268,9 @@ class JobTicket(Ticket):
                 doubt = error if isinstance(error, OutcomeUnknown) else doubt
                 # Another write in the same request may have caused the error, so retry the acknowledgement alone.
                 if not (is_alone or has_timed_out(error)) or await self.pause_if_refused(error):
+                    continue
+                if (plainer := after_refusal(self._ack(), error)) is not None:
+                    self._outcome = plainer.outcome if isinstance(plainer, ops.FinishJob) else None
                     continue
                 if not self.store.outage.is_transient(error):
                     raise doubt or error from None
@@ -326,8 +348,13 @@ async def _return_untried(store: RemoteStore, lease: int, selector: QueueSelecto
     await store.gather(store.apply(*encode_arguments(operation)) for operation in selector.returns(lease))
 
 
-async def _ack_after_close(store: RemoteStore, ack: ops.AckJob, hold: Hold) -> None:
-    await store.apply(*encode_arguments(ack), None, lambda: not hold.may_send_ack(store.cluster.search.identity))
+async def _ack_after_close(store: RemoteStore, ack: Ack, hold: Hold) -> None:
+    try:
+        await store.apply(*encode_arguments(ack), None, lambda: not hold.may_send_ack(store.cluster.search.identity))
+    except Error as error:
+        if (plainer := after_refusal(ack, error)) is None:
+            raise
+        await _ack_after_close(store, plainer, hold)
 
 
 async def ack_and_take(

@@ -8,38 +8,41 @@ from typing import Any, Final
 
 from raftkv.client.errors import NOT_DONE, Error, NotApplied
 from raftkv.client.keys.codecs import Codec
+from raftkv.client.store import StoreCall
 from raftkv.common.protocol import signatures as ops
-from raftkv.common.protocol.job_results import ERROR, NO_VALUE, VALUE
+from raftkv.common.protocol.job_results import ERROR, VALUE
 from raftkv.common.protocol.json_fields import bounded
+from raftkv.common.protocol.versions import RESULTS_VERSION
 
+NOT_ENCODED: Final = ERROR + b"the worker was interrupted while it encoded the result"
 _MAX_REASON_BYTES: Final = 300
 
 type Ack = ops.AckJob | ops.FinishJob
 
 
+class KeepingTake(StoreCall):
+    """The take of a worker with `keep`. A cluster that cannot keep results refuses it, before any job has run."""
+
+    needed_version = RESULTS_VERSION
+
+
 def outcome_of(codec: Codec[Any], result: object) -> bytes:
     """Encode what a handler has returned."""
-    if result is None:
-        return NO_VALUE
     try:
         return VALUE + codec.encode(result)
     except Error as error:
         return _outcome_of_error(error)
 
 
-def with_result(ack: ops.AckJob, keep: int, outcome: bytes) -> ops.FinishJob:
-    return ops.FinishJob(ack.name, outcome, ack.lease, ack.revision, keep, ack.id)
-
-
 def after_refusal(ack: Ack, error: Error) -> Ack | None:
     """Return the acknowledgement to send instead of one that has failed. Returns None if its result is not to blame."""
-    if isinstance(ack, ops.AckJob) or not isinstance(error, NotApplied):
+    # PERMISSION_DENIED: a user whose writes would evict the keys of others may still delete a job.
+    is_refused = isinstance(error, NotApplied) and error.code in ("INVALID_ARGUMENT", "PERMISSION_DENIED")
+    if isinstance(ack, ops.AckJob) or not is_refused:
         return None
-    if error.code == "INVALID_ARGUMENT" and ack.outcome.startswith(VALUE):
+    if ack.outcome.startswith(VALUE):
         return ack._replace(outcome=_outcome_of_error(error))
-    if error.code in ("INVALID_ARGUMENT", "PERMISSION_DENIED"):  # a user who may not write there may still delete
-        return ops.AckJob(ack.name, ack.lease, ack.revision, ack.id)
-    return None
+    return ops.AckJob(ack.name, ack.lease, ack.revision, ack.id)
 
 
 def _outcome_of_error(error: Error) -> bytes:

@@ -18,8 +18,9 @@ from raftkv.client.coordination.queues.consumers import AsyncConsumer, Consumer
 from raftkv.client.coordination.queues.failure_records import JobFailure, delete_records, read_record
 from raftkv.client.coordination.queues.forced_cancellation import set_aside
 from raftkv.client.coordination.queues.job_status import JobStatus, read_job
-from raftkv.client.coordination.queues.jobs import Jobs, check_parts, checked_delay, checked_queue_name
+from raftkv.client.coordination.queues.jobs import Jobs, check_parts, checked_queue_name
 from raftkv.client.coordination.queues.limits import checked_limits, write_limits
+from raftkv.client.coordination.queues.options import NO_OPTIONS, WorkerOptions, checked_delay
 from raftkv.client.coordination.queues.retrying import retry_all
 from raftkv.client.coordination.queues.selection import NamedQueues
 from raftkv.client.coordination.queues.waiting import JobWait
@@ -105,8 +106,18 @@ def job_put(
 class AsyncQueue[V](AsyncConsumer[V]):
     """`Queue` for the tasks of an event loop."""
 
-    def __init__(self, renewer: LeaseRenewer, name: bytes, codec: Choice, ttl: int, max_attempts: int | None) -> None:
-        super().__init__(Jobs(renewer, NamedQueues([checked_queue_name(name)]), codec, ttl, max_attempts))
+    def __init__(
+        self,
+        renewer: LeaseRenewer,
+        name: bytes,
+        codec: Choice,
+        ttl: int,
+        max_attempts: int | None,
+        options: WorkerOptions = NO_OPTIONS,
+    ) -> None:
+        super().__init__(
+            Jobs(renewer, NamedQueues([checked_queue_name(name)]), codec, ttl, max_attempts, options=options)
+        )
         self._store = renewer.store
 
     def __repr__(self) -> str:

@@ -1,12 +1,10 @@
 """The programs of docs/programming/queues.md and schedules.md, run with the commands on these pages."""
 
 import re
-import runpy
 import shlex
 import signal
 import subprocess
 import sys
-import threading
 import time
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection
@@ -135,38 +133,6 @@ def test_job_fails_at_its_time_limit_and_the_worker_goes_on(place, start, client
     start("python convert_worker.py", "worker")
     wait_until(lambda: all(map(videos.failure, ids)), "both jobs have failed", 60)
     assert videos.failure(ids[0]).exception == "subprocess.TimeoutExpired"
-
-
-def test_result_of_a_job_is_found_by_its_id(place, client):
-    def handle(job):
-        stop.set()
-        program["add_up"](client, job)
-
-    # Under any other name, Python 3.15 warns when it formats a traceback through this file.
-    program = runpy.run_path(str(place["cwd"] / "sums.py"), run_name="__main__")
-    sums = client.queue("sums", max_attempts=1)
-    for value, expected in ([], ("done", 0)), (7, ("failed", "'int' object is not iterable")):
-        id = sums.put(value)
-        assert program["status"](client, id) == ("waiting", None)
-        sums.work(handle, stop=(stop := threading.Event()))
-        assert program["status"](client, id) == expected
-    assert program["status"](client, "other") == ("unknown", None)
-
-
-def test_job_that_failed_without_a_message_or_a_record_is_reported_as_failed(place, client):
-    def time_out(job):
-        stop.set()
-        raise TimeoutError
-
-    status = runpy.run_path(str(place["cwd"] / "sums.py"))["status"]
-    sums = client.queue("sums", max_attempts=1)
-    id = sums.put([])
-    sums.work(time_out, stop=(stop := threading.Event()))
-    assert status(client, id) == ("failed", "TimeoutError")
-
-    id = sums.put([])
-    sums.take().release()
-    assert status(client, id) == ("failed", None)
 
 
 @slow_test

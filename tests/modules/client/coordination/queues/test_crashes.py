@@ -10,7 +10,7 @@ from unittest import mock
 import pytest
 
 from raftkv import AsyncClient
-from raftkv.client.coordination.queues import engine, jobs, quarantine
+from raftkv.client.coordination.queues import engine, options, quarantine
 from raftkv.client.coordination.queues.crashes import CrashMarker
 from tests.modules.client.coordination.queues.test_work_loop import Handler, filled, name  # noqa: F401
 from tests.support.processes import wait_until
@@ -114,7 +114,7 @@ def test_loop_pauses_for_at_most_ten_seconds_however_many_suspects_follow(monkey
 
 @pytest.mark.parametrize("max_attempts", [2, 4])
 def test_ordinary_failures_quarantine_no_job(client, name, monkeypatch, max_attempts):
-    monkeypatch.setattr(jobs, "_RETRY_DELAYS_S", (0,))
+    monkeypatch.setattr(options, "DEFAULT_BACKOFF", (0,))
     queue, last = filled(client, name, LOOPS), meet()
     drain(client, name, lambda job: last(job) if job.attempts == max_attempts else 1 / 0, max_attempts=max_attempts)
     assert (len(last.seen), len(queue.failed), client.keys(name)) == (LOOPS, 0, [])
@@ -139,7 +139,7 @@ def test_suspect_that_waits_for_another_job_does_not_pause_the_other_loops_for_e
 
 
 def test_restarted_worker_puts_off_a_job_that_has_crashed_in_quarantine(client, name, monkeypatch):
-    monkeypatch.setattr(jobs, "_RETRY_DELAYS_S", (600,))
+    monkeypatch.setattr(options, "DEFAULT_BACKOFF", (600,))
     queue = filled(client, name, 2)
     for _ in range(3):
         with as_crashes(), suppress(SystemExit):

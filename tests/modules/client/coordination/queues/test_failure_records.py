@@ -10,7 +10,7 @@ from uuid import uuid4
 import pytest
 
 from raftkv import AsyncClient, NotApplied
-from raftkv.client.coordination.queues import jobs, work_loop
+from raftkv.client.coordination.queues import options, work_loop
 from raftkv.client.coordination.queues.cancellation import discard_jobs
 from raftkv.client.internal import run_on_store
 
@@ -55,7 +55,7 @@ def test_record_has_the_time_the_process_and_the_exception(client, name, queue):
 
 
 def test_only_the_last_attempt_is_recorded_and_each_log_record_has_fields(client, name, monkeypatch, caplog):
-    monkeypatch.setattr(jobs, "_RETRY_DELAYS_S", (0,))
+    monkeypatch.setattr(options, "DEFAULT_BACKOFF", (0,))
     queue = client.queue(name, max_attempts=2)
     fail(queue, ValueError("first"))
     assert client.keys(f"{name}/.taken/.failed/") == []

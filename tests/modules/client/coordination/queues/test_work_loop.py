@@ -10,7 +10,7 @@ import pytest
 
 from raftkv import AsyncClient, Client, NotApplied, NotHeld, WrongType
 from raftkv.client.coordination.holds import leases
-from raftkv.client.coordination.queues import engine, job_ticket, jobs
+from raftkv.client.coordination.queues import engine, job_ticket, options
 from raftkv.client.coordination.queues.jobs import AsyncJob
 from raftkv.client.store import RemoteStore
 from raftkv.common.protocol.operations import Code
@@ -205,7 +205,7 @@ def test_job_is_not_acknowledged_if_the_handler_returns_unfinished_work(work, qu
 
 @pytest.fixture
 def long_delay(monkeypatch):
-    monkeypatch.setattr(jobs, "_RETRY_DELAYS_S", (600,))
+    monkeypatch.setattr(options, "DEFAULT_BACKOFF", (600,))
 
 
 def test_failure_in_a_with_block_is_delayed_too(queue, long_delay):

@@ -1,6 +1,7 @@
-"""The commands JOBS, PAUSE, RESUME and LIMIT, and what the others do with orders and pauses."""
+"""The commands JOBS, JOB, PAUSE and RESUME, and what the others do with orders, pauses, limits and results."""
 
 import json
+import threading
 
 import pytest
 
@@ -105,3 +106,26 @@ def test_export_and_backup_keep_limits(run, client, tmp_path, source):
     queue.set_limits(running=1)
     assert run("import", "--missing", stdin=exported).out == b"OK: 3 keys; 1 existed already\n"
     assert drain(queue) == [["a"], ["b"], ["c"]]
+
+
+@pytest.mark.parametrize("source", ["cluster", "backup"])
+def test_job_shows_the_results_that_an_export_or_a_backup_has_kept(run, client, tmp_path, source):
+    queue = client.queue("q", keep=3600)
+    for id, result in ("a", {"sum": 3}), ("b", {1}), ("again", 1):
+        queue.put(1, id=id)
+        stop = threading.Event()
+        queue.work(lambda _, stop=stop, result=result: stop.set() or result, stop=stop)
+    queue.put(2, id="again")
+    if source == "backup":
+        client.backup(tmp_path / "backup")
+    exported = run("export", *(["--backup", tmp_path / "backup", "--jobs"] if source == "backup" else [])).out
+    client.delete_prefix(all=True)
+    assert run("job", "q", "a").out == b"(nil)\n"
+    run("import", stdin=exported)
+    assert run("job", "q", "a").out == b'a done attempts 1, result {"sum":3}\n'
+    assert json.loads(run("--json", "job", "q", "a").out)["value"]["result"] == '{"sum":3}'
+    assert run("job", "q", "b").out.startswith(b"b done attempts 1, no result: the value can't be encoded")
+    assert run("job", "q", "again").out == b"again waiting attempts 0\n"
+    assert queue.cancel("again")
+    assert queue.job("again") is None
+    assert [client.ttl(key) > 3500 for key in client.keys("q/")] == [True, True]
