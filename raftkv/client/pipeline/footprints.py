@@ -25,6 +25,7 @@ class Footprint(NamedTuple):
 _NO_KEYS: Final = Footprint()
 _ALL_KEYS: Final = Footprint(ranges=[(b"", None)])
 _OF_KEY: Final = codes_where(lambda row: row.signature._fields[:1] == ("key",))
+_OF_PREFIX: Final = codes_where(lambda row: row.signature._fields[:1] == ("prefix",))
 _OF_NAME: Final = codes_where(lambda row: row.signature._fields[:1] == ("name",))
 """The operations of locks and queues, whose keys begin with `<name>/`."""
 _ACQUISITIONS: Final = codes_where(lambda row: {"lease", "ttl", "process"} <= {*row.signature._fields})
@@ -44,7 +45,7 @@ def written_by(call: PendingCall) -> Footprint:
         return _NO_KEYS
     if code in _OF_NAME:
         return Footprint([call.key + b"/"])
-    return _below(call.key) if code == Code.SET_QUOTA else _ALL_KEYS
+    return _below(call.key) if code in _OF_PREFIX else _ALL_KEYS
 
 
 def read_by(call: PendingCall) -> Footprint:
