@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from raftkv.common.protocol.celery_jobs import all_attempts
-from raftkv.common.protocol.queue_keys import FAILED, TAKEN
+from raftkv.common.protocol.queue_keys import FAILED, JOBS, TAKEN
 
 MAX_UNNAMED: Final = 10_000
 """The most queues that have a count although the last report has not named them."""
@@ -57,7 +57,15 @@ class JobOutcomes:
         return Outcomes(self._finished, self._failed)
 
     def settle(self) -> None:
-        """Count the jobs that the operation which has just ended has finished or set aside."""
+        """Count the jobs that the operation which has just ended has finished or set aside. It must have changes."""
+        if len(self.changes) > 1:
+            self._settle_several()
+            return
+        name, part, _, is_created, was_held = self.changes.pop()  # the fast path, for a plain acknowledgement
+        if was_held and part == JOBS and not is_created:
+            self._add(name, 1, 0)
+
+    def _settle_several(self) -> None:
         changes, self.changes = self.changes, []
         released: set[tuple[bytes, bytes]] = set()
         finished: dict[bytes, int] = {}  # has an item for each queue that has lost a job
@@ -79,9 +87,13 @@ class JobOutcomes:
                 self._add(name, max(count, 0), set_aside)
 
     def _add(self, name: bytes, finished: int, failed: int) -> None:
-        count = self._named.get(name)
-        if count is None:
-            count = self._unnamed.pop(name, None) or _Count()
+        if name in self._named:
+            count = self._named[name]
+        elif name in self._unnamed:
+            count = self._unnamed[name]
+            self._unnamed.move_to_end(name)
+        else:
+            count = _Count()
             self._keep_unnamed(name, count)
         if count.interval != self._reports:
             count.interval = self._reports
