@@ -28,6 +28,11 @@ HARMLESS = {
     ),
     "core/state/entries.py: decode_writes 5022d4c5": "guards are malformed before GUARDS_VERSION, as in the release",
     "core/state/machine.py: StateMachine._apply_operations b05c05db": "guards count only from GUARDS_VERSION on",
+    "common/protocol/operations.py: OPERATIONS[Code.FINISH_JOB] 0d0f4b0b": "refused before version 12",
+    "core/state/operations.py: EFFECTS[Code.FINISH_JOB] a37fed49": "refused before version 12",
+    "core/state/coordination/job_index.py: JobIndex._note_orphan 6fc31773": "`settle_orders` checks the version",
+    "core/state/coordination/queues.py: settle_orders 2bcb70b8": "deletes a result only from RESULTS_VERSION on",
+    "core/state/store.py: Store._index_if_delay 74db782e": "only the leader's proposals depend on `delays`",
     "common/protocol/key_ranges.py: quoted ee87499c": "the quotas use the released code, in quoting.py",
     "common/protocol/versions.py: STATE_VERSION 51169b4c": "a leader records a version only once all members have it",
 }
