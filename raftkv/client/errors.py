@@ -130,3 +130,13 @@ def partly_done(error: Error, consequence: str) -> Error:
     unknown = OutcomeUnknown._because(error._reason, consequence, error.code)
     unknown._has_timed_out = error._has_timed_out
     return unknown
+
+
+def not_done(kind: type[NotApplied], reason: str, code: str) -> Error:
+    """Return an error whose message adds to the reason that nothing was done."""
+    return kind._because(reason, NOT_DONE, code)
+
+
+def reason_of(error: Error) -> str:
+    """Return the message without its last part, which says what the failure means for the caller."""
+    return error._reason

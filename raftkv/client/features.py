@@ -19,7 +19,7 @@ FEATURES: Final = [
     "raftkv.client.coordination.holds.locks",
     "raftkv.client.coordination.holds.once",
     "raftkv.client.coordination.holds.semaphores",
-    "raftkv.client.coordination.holds.tickets",
+    "raftkv.client.coordination.holds.waiting",
     "raftkv.client.coordination.queues.acking",
     "raftkv.client.coordination.queues.consumers",
     "raftkv.client.coordination.queues.jobs",

@@ -26,7 +26,7 @@ from raftkv.client.coordination.holds.leases import AsyncLease, Lease, OnLost
 from raftkv.client.coordination.holds.locks import AsyncLock, Lock, plain_lock
 from raftkv.client.coordination.holds.once import Once
 from raftkv.client.coordination.holds.semaphores import AsyncSemaphore, Semaphore, shared_lock
-from raftkv.client.coordination.holds.tickets import Stop
+from raftkv.client.coordination.holds.waiting import Stop
 from raftkv.client.coordination.queues.consumers import AsyncQueueGroup, QueueGroup, group_selector
 from raftkv.client.coordination.queues.jobs import Jobs
 from raftkv.client.coordination.queues.options import NO_OPTIONS, WorkerOptions, checked_options

@@ -69,17 +69,17 @@ class AsyncElection(AsyncHolding):
         return _Candidacy(self._renewer, self._wait_queue, self._name, self._ttl, value)
 
     async def __aenter__(self) -> Self:
-        self._begin_block()
+        self.begin_block()
         return self
 
-    def _begin_block(self) -> None:
+    def begin_block(self) -> None:
         if self._wait_queue.held() is None:  # a leadership that has ended before the block does not concern it
             self._latest = None
             self._stop_guarding()
         if self._blocks is not None:
             self._blocks.begin()
 
-    def _end_block(self, has_failed: bool) -> Coroutine[Any, Any, None]:
+    def end_block(self, has_failed: bool) -> Coroutine[Any, Any, None]:
         if self._blocks is not None:
             self._blocks.end()
         return self._resign_if_leading()
@@ -90,7 +90,7 @@ class AsyncElection(AsyncHolding):
         self._latest = None
         with suppress(NotApplied):  # the program does not lead, or the client is closed
             await self.release()
-        if latest is not None and not self._renewer.is_inherited(self._epoch) and latest.lease.has_run_out():
+        if latest is not None and not self._renewer.is_inherited(self.epoch) and latest.lease.has_run_out():
             raise NotHeld("lost: the lease had ended before the resignation, or the key was deleted")
 
     async def campaign(self, value: str | bytes = b"", timeout: Seconds | None = -1) -> bool:
@@ -169,7 +169,7 @@ class Election(Holding[AsyncElection]):
     """
 
     def __enter__(self) -> Self:
-        self._twin._begin_block()
+        self._twin.begin_block()
         return self
 
     # Generated from AsyncElection by scripts/generate_blocking.py, up to the end of the class:

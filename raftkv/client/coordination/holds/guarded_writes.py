@@ -11,8 +11,8 @@ from functools import partial
 from typing import Final, Protocol, cast
 
 from raftkv.client.arguments import Seconds
-from raftkv.client.errors import NOT_DONE, NotApplied, NotHeld
-from raftkv.client.failures import FailureKind, exceeded_quota
+from raftkv.client.errors import NotApplied, NotHeld, not_done, reason_of
+from raftkv.client.failures import exceeded_quota, is_out_of_space
 from raftkv.client.keys.transactions import puts_in
 from raftkv.client.store import RemoteStore
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -56,15 +56,14 @@ async def transact_guarded(
         try:
             return await store.transact_with_ttls(request, timed, None, is_void)
         except NotApplied as refusal:
-            is_full = refusal.code == "RESOURCE_EXHAUSTED" and refusal._kind is FailureKind.NO_SPACE
-            if not is_full or _can_never_fit(store, jobs, request, refusal):
+            if not is_out_of_space(refusal) or _can_never_fit(store, jobs, request, refusal):
                 raise
             if pause == _FIRST_PAUSE_S:
-                _LOG.warning("raftkv: a worker keeps its job, and waits for space: %s", refusal._reason)
+                _LOG.warning("raftkv: a worker keeps its job, and waits for space: %s", reason_of(refusal))
             if not await jobs[0].pause_for_space(pause):
                 raise
         if _is_any_void(tickets):
-            raise NotHeld._because("lost while the write waited for space", NOT_DONE, "FAILED_PRECONDITION")
+            raise not_done(NotHeld, "lost while the write waited for space", "FAILED_PRECONDITION")
         pause = min(2 * pause, _LONGEST_PAUSE_S)
         for put, _ in timed:
             put.lease = 0  # the refused attempt has revoked it

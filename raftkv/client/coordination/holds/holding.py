@@ -14,7 +14,8 @@ from typing import Any
 
 from raftkv.client.arguments import Seconds, as_bytes, checked_wait
 from raftkv.client.coordination.holds.leases import INHERITED, LeaseRenewer, OnLost
-from raftkv.client.coordination.holds.tickets import Stop, Ticket, WaitQueue
+from raftkv.client.coordination.holds.tickets import Ticket, WaitQueue
+from raftkv.client.coordination.holds.waiting import Stop
 from raftkv.client.errors import Error, NotHeld
 from raftkv.client.guards import Blocks, unguarded
 from raftkv.client.inheritance import keep, renewal_lock
@@ -30,17 +31,17 @@ class AsyncReleasing:
     """Something that is released at the end of an `async with` block."""
 
     _renewer: LeaseRenewer
-    _ignored: tuple[type[Error], ...] = ()
+    ignored_errors: tuple[type[Error], ...] = ()
     """The errors that the end of a block does not raise. No Error replaces an exception that has ended the block."""
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         try:
-            await self._end_block(has_failed=kind is not None)
+            await self.end_block(has_failed=kind is not None)
         except Error as error:
-            if kind is None and not isinstance(error, self._ignored):
+            if kind is None and not isinstance(error, self.ignored_errors):
                 raise
 
-    def _end_block(self, has_failed: bool) -> Coroutine[Any, Any, None]:
+    def end_block(self, has_failed: bool) -> Coroutine[Any, Any, None]:
         return self.release()
 
     async def release(self) -> None:
@@ -49,15 +50,15 @@ class AsyncReleasing:
     def _caller(self) -> object:
         return current_caller() if self._renewer.for_threads else asyncio.current_task(asyncio_loop())
 
-    def _holds(self) -> int:
+    def count_holds(self) -> int:
         """How often the caller has acquired this object, and not released it."""
         raise NotImplementedError
 
-    def _holds_after_block(self) -> int:
+    def holds_after_block(self) -> int:
         """How many holds the caller keeps when it ends a `with` block."""
-        return self._holds() - 1
+        return self.count_holds() - 1
 
-    def _unwind(self, holds: int) -> None:
+    def unwind(self, holds: int) -> None:
         """Release the caller's holds beyond this number, without waiting for the cluster."""
         raise NotImplementedError
 
@@ -65,7 +66,7 @@ class AsyncReleasing:
 class AsyncHolding(AsyncReleasing):
     """The base of locks, elections and jobs for the tasks of an event loop."""
 
-    _is_reentrant = False
+    is_reentrant = False
     _blocks: Blocks | None = None
     """The `with` blocks whose writes this object guards; None if it guards none."""
     _not_held = "not held: it was never acquired, or has been released"
@@ -78,7 +79,7 @@ class AsyncHolding(AsyncReleasing):
         # and fails with the error of `RemoteStore.__reduce__`, which explains why a lock can't be pickled.
         self._renewer = renewer
         self._wait_queue = WaitQueue()
-        self._epoch = renewer.epoch
+        self.epoch = renewer.epoch
         self._name = name
         self._on_lost = on_lost
 
@@ -130,7 +131,7 @@ class AsyncHolding(AsyncReleasing):
     def holder(self) -> Ticket:
         if (ticket := self._wait_queue.held()) is None:
             raise NotHeld(self._not_held)
-        if self._renewer.is_inherited(self._epoch):
+        if self._renewer.is_inherited(self.epoch):
             raise NotHeld(INHERITED)
         return ticket
 
@@ -157,10 +158,10 @@ class AsyncHolding(AsyncReleasing):
     ) -> bool:
         """Acquire the lock for `owner`, a task or thread, as `AsyncLock.acquire` describes."""
         timeout = checked_wait(timeout)
-        if self._renewer.is_inherited(self._epoch):
+        if self._renewer.is_inherited(self.epoch):
             call_locked(renewal_lock(), self._forget_parent)
         if self._wait_queue and (held := self._wait_queue.held()) and held.owner == owner:
-            if self._is_reentrant:
+            if self.is_reentrant:
                 if held.is_void():  # acquiring it anew would hide the loss from the outer `with` block
                     raise NotHeld("lost: release the lock before you acquire it again")
                 held.reentries += 1
@@ -182,15 +183,15 @@ class AsyncHolding(AsyncReleasing):
             raise
 
     def _forget_parent(self) -> None:
-        if self._epoch != self._renewer.epoch:
+        if self.epoch != self._renewer.epoch:
             keep(SimpleNamespace(tickets=self._wait_queue.copy()))
             self._wait_queue.clear()
-            self._epoch = self._renewer.epoch
+            self.epoch = self._renewer.epoch
 
     async def release(self) -> None:
         """Release the lock. Raises NotHeld if it is not held. This includes a lock that was lost before the release:
         another client may have held it meanwhile."""
-        if self._is_reentrant and self._renewer.for_threads:
+        if self.is_reentrant and self._renewer.for_threads:
             self.check_owner(self._caller())
         await self._release_level()
 
@@ -209,14 +210,14 @@ class AsyncHolding(AsyncReleasing):
 
     def check_owner(self, owner: object) -> None:
         """Raise NotHeld if the lock is reentrant and another thread holds it, as `threading.RLock` does."""
-        if self._is_reentrant and (ticket := self._wait_queue.held()) and ticket.owner != owner:
+        if self.is_reentrant and (ticket := self._wait_queue.held()) and ticket.owner != owner:
             raise NotHeld("not held by this thread: a reentrant lock is released by the thread that acquired it")
 
     def check_resigned(self, owner: object) -> None:
         """Raise NotHeld if another thread or task led, has lost its lease, and has not resigned yet. It may still act
         as the leader, and another campaign with the same object would hide the loss from it."""
         ticket = self._wait_queue.held()
-        if ticket and ticket.is_void() and ticket.owner != owner and not self._renewer.is_inherited(self._epoch):
+        if ticket and ticket.is_void() and ticket.owner != owner and not self._renewer.is_inherited(self.epoch):
             raise NotHeld("lost: the thread or task that led must resign first; until then use another election object")
 
     def give_back(self) -> None:
@@ -227,21 +228,21 @@ class AsyncHolding(AsyncReleasing):
 
     async def undo(self, is_held: bool) -> None:
         """Undo a call of `take` that has returned `is_held`: if the call has acquired the lock, release that hold."""
-        self._unwind(self._holds() - is_held)
+        self.unwind(self.count_holds() - is_held)
 
     def _own_tickets(self) -> list[Ticket]:
         return [ticket for ticket in self._wait_queue.front() if ticket.owner == self._caller()]
 
-    def _holds(self) -> int:
+    def count_holds(self) -> int:
         if not self._wait_queue:
             return 0
         held = [ticket for ticket in self._own_tickets() if ticket.is_acquired]
-        return sum([1 + ticket.reentries for ticket in held if self._is_reentrant or not ticket.is_void()])
+        return sum([1 + ticket.reentries for ticket in held if self.is_reentrant or not ticket.is_void()])
 
-    def _holds_after_block(self) -> int:
-        return self._holds() - 1 if self._is_reentrant else 0
+    def holds_after_block(self) -> int:
+        return self.count_holds() - 1 if self.is_reentrant else 0
 
-    def _unwind(self, holds: int) -> None:
+    def unwind(self, holds: int) -> None:
         for ticket in self._own_tickets():
             if holds > 0:
                 ticket.reentries = min(ticket.reentries, holds - 1)
@@ -268,21 +269,21 @@ class Releasing[R: AsyncReleasing](Blocking[R]):
     """
 
     def _acquiring[T](self, acquire: Coroutine[Any, Any, T]) -> T:
-        holds = self._twin._holds()
+        holds = self._twin.count_holds()
         try:
             return self._portal.call(acquire)
         except BaseException:
-            self._twin._unwind(holds)
+            self._twin.unwind(holds)
             raise
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         holds = None
         try:
-            holds = self._twin._holds_after_block()
-            self._portal.call(self._twin._end_block(has_failed=kind is not None))
+            holds = self._twin.holds_after_block()
+            self._portal.call(self._twin.end_block(has_failed=kind is not None))
         except BaseException as error:
-            self._twin._unwind(self._twin._holds_after_block() if holds is None else holds)
-            if not isinstance(error, self._twin._ignored if kind is None else Error):
+            self._twin.unwind(self._twin.holds_after_block() if holds is None else holds)
+            if not isinstance(error, self._twin.ignored_errors if kind is None else Error):
                 raise
 
 

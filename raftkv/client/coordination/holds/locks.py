@@ -97,14 +97,14 @@ class AsyncLock(AsyncHolding):
         super().__init__(renewer, name, on_lost)
         self._blocks = Blocks(renewer.store) if guard else None
         self._ttl = ttl
-        self._is_reentrant = reentrant
+        self.is_reentrant = reentrant
         self._claim = claim
         self._open_blocks: list[object] = []
         """For each `with` block of a reentrant `Lock`, the thread that has entered it."""
 
     async def __aenter__(self) -> Self:
         await self.acquire()
-        self._begin_guarding()
+        self.begin_guarding()
         return self
 
     async def acquire(self, blocking: bool = True, timeout: Seconds | None = -1) -> bool:
@@ -132,16 +132,16 @@ class AsyncLock(AsyncHolding):
         """
         return self.is_held()
 
-    async def _enter_block(self) -> None:
+    async def enter_block(self) -> None:
         await self.acquire()
         self._open_blocks.append(self._caller())
 
-    def _begin_guarding(self) -> None:
+    def begin_guarding(self) -> None:
         """Make the caller's writes conditional on the lock that it has just acquired, until its block ends."""
         if self._blocks is not None:
             self._blocks.begin(self._caller())
 
-    def _end_block(self, has_failed: bool) -> Coroutine[Any, Any, None]:
+    def end_block(self, has_failed: bool) -> Coroutine[Any, Any, None]:
         if self._blocks is not None:
             self._blocks.end()
         if blocks := self._open_blocks:
@@ -169,7 +169,7 @@ class AsyncLock(AsyncHolding):
             self._renewer, self._wait_queue, self._name, self._ttl, self._claim or value, bool(self._claim)
         )
 
-    async def _mark(self, suffix: bytes, value: bytes, ttl: int | None) -> None:
+    async def mark(self, suffix: bytes, value: bytes, ttl: int | None) -> None:
         """Write the key `<name>/<suffix>` while the lock is held, even in a full store."""
         ticket = self.holder()
         await ticket.apply(ops.Mark(self._name, value, ticket.lease.id, ticket.revision, ttl or 0, suffix))
@@ -207,13 +207,13 @@ class Lock(Holding[AsyncLock]):
 
     def __enter__(self) -> Self:
         twin = self._twin
-        holds = twin._holds()
+        holds = twin.count_holds()
         try:  # as in `_acquiring`, but the block has to begin in the caller's own context
-            self._portal.call(twin._enter_block() if twin._is_reentrant else twin.acquire())
-            twin._begin_guarding()
+            self._portal.call(twin.enter_block() if twin.is_reentrant else twin.acquire())
+            twin.begin_guarding()
             return self
         except BaseException:
-            twin._unwind(holds)
+            twin.unwind(holds)
             raise
 
     # Generated from AsyncLock by scripts/generate_blocking.py, up to the end of the class:

@@ -51,15 +51,15 @@ class Permits:
     def oldest(self, limit: int, epoch: int) -> list[tuple[AsyncLock, int]]:
         """Return at most `limit` permits of this epoch, oldest first, each with the time at which it was added."""
         permits = [*islice(chain(self.held), limit)]  # for `chain` see `newest`
-        if any(permit._epoch != epoch for permit in permits):
-            permits = [permit for permit in [*self.held] if permit._epoch == epoch][:limit]
+        if any(permit.epoch != epoch for permit in permits):
+            permits = [permit for permit in [*self.held] if permit.epoch == epoch][:limit]
         # A permit that another thread has just removed stays in the list, or a cut list would look complete.
         return [(permit, held.time if (held := self.held.get(permit)) else 0) for permit in permits]
 
     def has_more_than(self, number: int, epoch: int) -> bool:
         """Whether more permits than this are held, and none is a parent process's. Those would be the oldest."""
         oldest = next(chain(self.held), None)
-        return len(self.held) > number and oldest is not None and oldest._epoch == epoch
+        return len(self.held) > number and oldest is not None and oldest.epoch == epoch
 
     def next_to_release(self, own: Group | None) -> AsyncLock | None:
         """Return the newest of the caller's own permits. If it has none, return the oldest of all."""

@@ -73,7 +73,7 @@ class AsyncSemaphore(AsyncReleasing):
         count = checked_number("count", count)
         self._name = checked_name(name)
         ttl = checked_ttl(ttl)
-        self._new_permit = partial(shared_lock, renewer, name, ttl, on_lost, PERMIT, count)
+        self.new_permit = partial(shared_lock, renewer, name, ttl, on_lost, PERMIT, count)
         self._permits = Permits()
         self._deferred: list[int] = []
         """For each `with` block that has ended without knowing which permit was its own, the time of its end
@@ -85,19 +85,19 @@ class AsyncSemaphore(AsyncReleasing):
 
     async def __aenter__(self) -> AsyncLock:
         """Return the permit, which has the methods of a lock."""
-        await self._acquire(permit := self._new_permit(), True, -1)
+        await self.acquire_permit(permit := self.new_permit(), True, -1)
         return permit
 
     async def acquire(self, blocking: bool = True, timeout: Seconds | None = -1) -> bool:
         """Wait for a permit: at most `timeout` seconds, or for ever if that is None or -1. Returns whether it was
         acquired."""
-        return await self._acquire(self._new_permit(), blocking, timeout)
+        return await self.acquire_permit(self.new_permit(), blocking, timeout)
 
     async def release(self) -> None:
         """Release a permit. Raises NotHeld if there is none, or if it was lost."""
         await self._release_next(self._permits.of_callers.get(self._caller()))
 
-    async def _end_block(self, has_failed: bool) -> None:
+    async def end_block(self, has_failed: bool) -> None:
         """Release the block's permit. If it is unknown which one that is, defer the release: a guess could take the
         permit of a block that is still open."""
         if own := self._own_permits():
@@ -149,7 +149,7 @@ class AsyncSemaphore(AsyncReleasing):
                 raise
         raise NotHeld("not held: no permit was acquired, or all have been released")
 
-    async def _acquire(self, permit: AsyncLock, blocking: bool, timeout: Seconds | None) -> bool:
+    async def acquire_permit(self, permit: AsyncLock, blocking: bool, timeout: Seconds | None) -> bool:
         try:
             if is_held := await permit.acquire(blocking, timeout):
                 self._permits.add(permit, self._caller(), self._scope())
@@ -174,10 +174,10 @@ class AsyncSemaphore(AsyncReleasing):
     def _own_permits(self) -> Group:
         return self._permits.of_scopes.get(self._scope()) or Group()
 
-    def _holds(self) -> int:
+    def count_holds(self) -> int:
         return len(self._own_permits())
 
-    def _unwind(self, holds: int) -> None:
+    def unwind(self, holds: int) -> None:
         own = self._own_permits()
         while len(own) > max(holds, 0) and (permit := newest(own)) is not None:
             self._permits.remove(permit, own)
@@ -205,8 +205,9 @@ class Semaphore(Releasing[AsyncSemaphore]):
 
     def __enter__(self) -> Lock:
         """Return the permit, which has the methods of a lock."""
-        permit = Lock(self._portal, self._twin._new_permit())
-        self._acquiring(self._twin._acquire(permit._twin, True, -1))
+        twin = self._twin.new_permit()
+        permit = Lock(self._portal, twin)
+        self._acquiring(self._twin.acquire_permit(twin, True, -1))
         return permit
 
     # Generated from AsyncSemaphore by scripts/generate_blocking.py, up to the end of the class:

@@ -6,7 +6,7 @@ from typing import Any, Final, Protocol
 
 from raftkv.client.coordination.holds.leases import KeptLease, LeaseRenewer
 from raftkv.client.discovery.search import Backoff, gave_up
-from raftkv.client.errors import NOT_DONE, Error, NotApplied, WrongType
+from raftkv.client.errors import Error, NotApplied, WrongType, not_done
 from raftkv.client.pipeline.calls import CALL
 from raftkv.client.runtime.tasks import Signal
 from raftkv.client.store import StoreCall
@@ -162,4 +162,4 @@ class Waiter:
         code, text = "UNAVAILABLE", gave_up("the cluster does not respond", waited)
         if search.leader is None:
             code, text = search.why_no_leader(waited)
-        return NotApplied._because(text, NOT_DONE, code)
+        return not_done(NotApplied, text, code)

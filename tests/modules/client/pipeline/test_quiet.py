@@ -85,7 +85,7 @@ def test_idle_renewer_renews_a_new_lease(resting):
 def test_idle_renewer_ends_with_its_last_lease(resting):
     client, lease = resting
     lease.revoke()
-    assert wait_until(lambda: not client._renewer._is_running, "the renewer has ended")
+    assert wait_until(lambda: not client._renewer.is_running, "the renewer has ended")
 
 
 def test_idle_renewer_revokes_a_cached_lease(resting, monkeypatch):

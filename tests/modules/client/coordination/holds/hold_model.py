@@ -6,7 +6,7 @@ by the hold's state. As in a client's session, requests are applied in order, an
 
 from collections import deque
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from raftkv.client.coordination.holds.hold import Command, Event, Hold
 
@@ -47,7 +47,7 @@ class World:
     """What `attempts` has to be in the end, unless the cluster has ended the hold."""
 
     def copy(self) -> World:
-        other = World(**vars(self) | {"hold": Hold()})
+        other = replace(self, hold=Hold())
         vars(other.hold).update(vars(self.hold), _claims=self.hold._claims[:1])
         return other
 

@@ -179,11 +179,11 @@ def test_release_does_not_visit_the_other_permits(is_owner):
         semaphore = AsyncSemaphore(renewer, "many", count, 10, None)
         permits = [Permit() for _ in range(count)]
         for permit in permits:
-            finish(semaphore._acquire(permit, True, -1).__await__())
+            finish(semaphore.acquire_permit(permit, True, -1).__await__())
         if not is_owner:
             semaphore._caller = object
         released.clear()
-        lines = lines_run(lambda: [(semaphore._holds(), finish(semaphore.release().__await__())) for _ in permits])
+        lines = lines_run(lambda: [(semaphore.count_holds(), finish(semaphore.release().__await__())) for _ in permits])
         assert released == (permits[::-1] if is_owner else permits)
         return lines
 
@@ -195,7 +195,7 @@ class UnknownPermit:
     """A permit of a block that ends in another scope."""
 
     def __init__(self, semaphore):
-        self._epoch = semaphore._renewer.epoch
+        self.epoch = semaphore._renewer.epoch
         self.is_held = True
         semaphore._permits.add(self, self, self)
 
@@ -215,7 +215,7 @@ def test_deferred_end_does_not_visit_the_other_permits():
     def cost(count):
         semaphore = offline_semaphore()
         permits = [UnknownPermit(semaphore) for _ in range(count)]
-        lines = lines_run(lambda: [finish(semaphore._end_block(False).__await__()) for _ in permits])
+        lines = lines_run(lambda: [finish(semaphore.end_block(False).__await__()) for _ in permits])
         assert not any(permit.is_held for permit in permits)
         return lines
 
@@ -236,7 +236,7 @@ def test_deferred_permit_is_released_once_no_block_of_that_time_is_open(inherite
         permit = in_use.pop(choice % len(in_use))
         if step == "end":
             deferred.append({each for each in permits if each.is_held})
-            finish(semaphore._end_block(False).__await__())
+            finish(semaphore.end_block(False).__await__())
         else:
             finish(semaphore._release_next(semaphore._permits.of_callers[permit]).__await__())
         assert all(each.is_held for each in in_use + of_parent)

@@ -276,15 +276,15 @@ def test_run_that_fails_is_logged_and_not_repeated(process, caplog):
 
 def instead_of_first_claim(monkeypatch, replacement):
     """`replacement` gets the lock, and a function that writes the claim."""
-    mark = AsyncLock._mark
+    mark = AsyncLock.mark
 
     async def intercept(self, suffix, *arguments):
         if suffix.startswith(b".start"):
             return await mark(self, suffix, *arguments)
-        monkeypatch.setattr(AsyncLock, "_mark", mark)
+        monkeypatch.setattr(AsyncLock, "mark", mark)
         return await replacement(self, lambda: mark(self, suffix, *arguments))
 
-    monkeypatch.setattr(AsyncLock, "_mark", intercept)
+    monkeypatch.setattr(AsyncLock, "mark", intercept)
 
 
 @pytest.mark.parametrize("is_applied", [True, False])

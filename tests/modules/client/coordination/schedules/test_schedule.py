@@ -65,13 +65,13 @@ def test_successor_waits_for_the_interval_and_only_the_record_stays(addresses, c
 
 
 def test_stall_during_a_claim_does_not_keep_a_successor_waiting(client, name, monkeypatch):
-    transact, now, stalls = AsyncLock._mark, schedule.now, []
+    transact, now, stalls = AsyncLock.mark, schedule.now, []
 
     async def stall_once(self, *operations, **options):
         stalls[:] = [3600]
         return await transact(self, *operations, **options)
 
-    monkeypatch.setattr(AsyncLock, "_mark", stall_once)
+    monkeypatch.setattr(AsyncLock, "mark", stall_once)
     monkeypatch.setattr(schedule, "now", lambda: now() + sum(stalls))
     run_until(client, name, 60, 1, [])
     assert client.ttl(f"{name}/tick") < 120
@@ -162,15 +162,15 @@ def test_long_run_gets_a_warning_before_it_ends(client, name, caplog):
 
 
 def test_claim_with_an_unknown_outcome_costs_no_run(client, name, monkeypatch):
-    transact = AsyncLock._mark
+    transact = AsyncLock.mark
 
     async def lose_response_and_lock(self, *arguments):
-        monkeypatch.setattr(AsyncLock, "_mark", transact)
+        monkeypatch.setattr(AsyncLock, "mark", transact)
         await transact(self, *arguments)
         self.holder().lease.lose()
         raise OutcomeUnknown("no response", "DEADLINE_EXCEEDED")
 
-    monkeypatch.setattr(AsyncLock, "_mark", lose_response_and_lock)
+    monkeypatch.setattr(AsyncLock, "mark", lose_response_and_lock)
     runs = []
     run_until(client, name, timedelta(days=1), 1, runs)
     assert len(runs) == 1
@@ -195,10 +195,10 @@ def test_process_goes_by_its_own_clock_after_a_sleep_if_the_marker_is_its_own(
             if is_replaced:
                 client.set(f"{name}/tick", uuid4().hex, ttl=DAY)
 
-    mark = AsyncLock._mark
+    mark = AsyncLock.mark
     now = schedule.now
     stop, locks, begun = threading.Event(), [], []
-    monkeypatch.setattr(AsyncLock, "_mark", remember)
+    monkeypatch.setattr(AsyncLock, "mark", remember)
     monkeypatch.setattr(schedule, "sleep", stop_waiting)
     monkeypatch.setattr(schedule, "next_change", stop_waiting)
     client.every(name, DAY, run, stop=stop)
