@@ -14,6 +14,13 @@ from tests.support.long_tests import slow_test
 from tests.support.settings import STEADY
 
 
+@pytest.fixture
+def client(client):
+    """The tests share a cluster, and a group by prefix would find the queues of earlier ones."""
+    client.delete_prefix(all=True)
+    return client
+
+
 def fill(client, name, count):
     queue = client.queue(name)
     for begin in range(0, count, 100):
