@@ -1,8 +1,8 @@
 """Measures a group by prefix among many queues, and a small tenant beside a large one. Takes about a minute.
 
 The first table has the CPU time of a take in the state machine, which every member spends. The second has the time for
-which a client waits for a take from three nodes. The last line says how many jobs of a backlog are taken between the put
-of another tenant's job and its own take.
+which a client waits for a take from three nodes. The last line says how many jobs of a backlog are taken between the
+put of another tenant's job and its own take.
 """
 
 import argparse

@@ -33,6 +33,28 @@ HARMLESS = {
     "core/state/coordination/job_index.py: JobIndex._note_orphan 6fc31773": "`settle_orders` checks the version",
     "core/state/coordination/queues.py: settle_orders 2bcb70b8": "deletes a result only from RESULTS_VERSION on",
     "core/state/store.py: Store._index_if_delay 74db782e": "only the leader's proposals depend on `delays`",
+    "core/state/coordination/job_index.py: JobIndex._update_control_key cde0dd2c": (
+        "limits count only from LIMITS_VERSION on"
+    ),
+    "core/state/coordination/queues.py: _encode_job af86a22a": (
+        "differs only for limits and takes by prefix, from version 12 on"
+    ),
+    "core/state/coordination/queues.py: _label 321ecfbf": (
+        "differs only for limits and takes by prefix, from version 12 on"
+    ),
+    "core/state/coordination/queues.py: _choose 330d80e3": "limits count only from LIMITS_VERSION on",
+    "core/state/coordination/queues.py: _take 108f9067": (
+        "differs only for limits and takes by prefix, from version 12 on"
+    ),
+    "core/state/store.py: Store.restore_keys 82dfee07": "limits count only from LIMITS_VERSION on",
+    "core/state/machine.py: StateMachine._adopt_settings dd8ac58c": "limits count only from LIMITS_VERSION on",
+    "core/state/operations.py: EFFECTS[Code.SET_QUEUE_LIMITS] 5f0f2fc2": "refused before version 12",
+    "core/state/operations.py: EFFECTS[Code.TAKE_JOB_BY_PREFIX] ca6953f9": "refused before version 12",
+    "core/state/operations.py: EFFECTS[Code.RETURN_JOB_BY_PREFIX] 7ab0514a": "refused before version 12",
+    "core/state/operations.py: RECALLS[Code.TAKE_JOB_BY_PREFIX] 44be71ff": "refused before version 12",
+    "common/protocol/operations.py: OPERATIONS[Code.SET_QUEUE_LIMITS] b55a39d7": "refused before version 12",
+    "common/protocol/operations.py: OPERATIONS[Code.TAKE_JOB_BY_PREFIX] e6309836": "refused before version 12",
+    "common/protocol/operations.py: OPERATIONS[Code.RETURN_JOB_BY_PREFIX] e6bab93e": "refused before version 12",
     "common/protocol/key_ranges.py: quoted ee87499c": "the quotas use the released code, in quoting.py",
     "common/protocol/versions.py: STATE_VERSION 51169b4c": "a leader records a version only once all members have it",
 }

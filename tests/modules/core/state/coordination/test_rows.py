@@ -147,6 +147,10 @@ def draw_operation(draw, machine):
         numbers["id_bytes"], tail = len(tail), tail + draw.choice([b"x", b"y"])
     if code is Code.INCREMENT_EXISTING and kind < 0.8:
         value, tail = b"1", b""
+    if code is Code.SET_QUEUE_LIMITS and kind > 0.3:
+        tail = draw.choice([b"", b"limits 2 0.0", b"limits 0 100.0"])
+    if code in (Code.TAKE_JOB_BY_PREFIX, Code.RETURN_JOB_BY_PREFIX) and kind > 0.3:
+        name = NAME
     if code is Code.FINISH_JOB and kind > 0.3:
         value = draw.choice([b"none", b"value 1"])
     if kind > 0.8 and "revision" in numbers:
