@@ -133,6 +133,7 @@ class Worker:
                 while child.is_alive():  # a process that C code has forked may keep the pipe open
                     if pipe.poll(1):
                         return pipe.recv_bytes().decode(errors="replace") or None
+            self._stop.set()  # first, or an idle thread would take the returned job, and use up another attempt
             raise _ChildEnded
 
         with pipe:
@@ -140,7 +141,6 @@ class Worker:
                 self._tasks.work(child.name, self._stop, run=run)
             except _ChildEnded:
                 self._failure = f"the process of the queue {child.name} has ended during a task"
-                self._stop.set()
 
     def _serve_in_child(self, *pipes: Connection) -> None:
         # multiprocessing has made `fork`, with which it has started this process, the default for the tasks.
