@@ -95,7 +95,7 @@ def prefetch_and_block(shop, app, prefix, tmp_path):
     for gate in gates:
         app.tasks["wait"].apply_async([gate.name], ignore_result=True)
     stats = jobs(shop.root, prefix).stats
-    wait_until(lambda: gates[0].runs and (stats().waiting, stats().running) == (0, 4), "the worker has all tasks")
+    wait_until(lambda: gates[0].runs and (stats().waiting, stats().running) == (0, 5), "the worker has all tasks")
     return gates
 
 
