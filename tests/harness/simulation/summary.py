@@ -114,6 +114,7 @@ EXPECTED: dict[str, tuple[str, ...]] = {
         *("locks taken", "locks lost", "a waiter gives up", "a waiter is cancelled", "writes under a lock"),
         *("leaders observed", "faults of programs: pause", "faults of programs: suspend", "faults of programs: crash"),
         *("faults of programs: jump of the wall clock", "faults of programs: lose the network"),
+        *("faults of programs: pause of a holder", "plain writes in a block"),
     ),
     "jobs and times to live": (
         "jobs expired",

@@ -9,6 +9,7 @@ from itertools import batched, product
 from typing import Final
 
 from raftkv.client.errors import Error
+from raftkv.client.guards import unguarded
 from raftkv.client.keys.scan import KeyScan
 from raftkv.client.keys.transactions import Delete
 from raftkv.client.store import RemoteStore
@@ -78,7 +79,7 @@ async def delete_pieces(store: RemoteStore, queue: bytes, names: Iterable[bytes]
             success=[Delete(prefix=pieces).operation()],
         )
         try:
-            with _ignoring_denial():
+            with _ignoring_denial(), unguarded():
                 await store.transact(request)
         except Error as error:
             _LOG.warning(

@@ -49,6 +49,8 @@ class Machine:
         self._is_finishing = False
         self._process: Process | None = None
         self._worker: Worker | None = None
+        self._has_fault = True
+        self._paused_holder: Process | None = None
         self._ends_fault: Callable[[], None] = self._start
         """Of the present fault. At first the process does not run yet."""
         self._world.after(self._connections.step * rng.random(), self._go_on)
@@ -74,6 +76,7 @@ class Machine:
         """End the present fault."""
         end, self._ends_fault = self._ends_fault, lambda: None
         end()
+        self._has_fault = False
         if self._pace and not self._is_finishing:
             self._world.after(2 * self._pace * self._rng.random(), self._have_fault)
 
@@ -81,6 +84,8 @@ class Machine:
         if self._is_finishing:
             self._world.nothing_happened()
             return
+        self._resume_holder()
+        self._has_fault = True
         fault = self._rng.choice(
             [self._pause, self._pause, self._suspend, self._crash, self._jump_of_the_wall_clock, self._lose_the_network]
         )
@@ -93,6 +98,7 @@ class Machine:
         rng = self._world.random(f"programs/{self.name}/{self._lives}")
         self._worker = Worker(self._world, self._rules, rng, self._members(), self._connections.step, self._lives)
         self._worker.is_finishing = self._is_finishing
+        self._worker.pause_process = self._pause_holder
         main = partial(self._worker.run, self._everyday_rules, self._auth)
         self._process = Process(self.name, self._connections, self._clock, main)
 
@@ -101,6 +107,19 @@ class Machine:
         assert self._process is not None
         self._process.pause()
         self._ends_fault = self._process.resume
+
+    def _pause_holder(self, seconds: float) -> None:
+        """Stop the process inside the block of a lock. Few of the random pauses would hit one."""
+        if self._process is not None and not (self._has_fault or self._is_finishing or self._paused_holder):
+            self._note("pause of a holder")
+            self._paused_holder = self._process
+            self._process.pause()
+            self._world.after(seconds, self._resume_holder)
+
+    def _resume_holder(self) -> None:
+        if (process := self._paused_holder) is not None:
+            self._paused_holder = None
+            process.resume()
 
     def _suspend(self) -> None:
         """Suspend the machine: its monotonic clock stands still."""

@@ -26,6 +26,8 @@ from tests.harness.simulation.world import World
 
 _TIMEOUT_S = 10.0
 """Of the client's calls."""
+_SHORT_HOLD_S = 6.0
+"""A holder whose lease ends within this time may be paused until it has ended."""
 
 type Take = Callable[..., Awaitable[bool]]
 
@@ -56,6 +58,8 @@ class Worker:
     def __init__(self, world: World, rules: Rules, rng: Random, members: Iterable[str], step: float, life: int) -> None:
         self.is_finishing = False
         """It takes each lock once more, and ends."""
+        self.pause_process: Callable[[float], None] = lambda _: None
+        """Stops the whole process for so many seconds."""
         self._world = world
         self._rules = rules
         self._rng = rng
@@ -136,6 +140,8 @@ class Worker:
             token = holding.token
             self._note(f"holds {name.decode()} by token {token}, in a block")
             self._rules.acquired(name, token)
+            if holding.remaining < _SHORT_HOLD_S and self._blocks_rng.random() < 0.6:
+                self.pause_process(holding.remaining + 2 * self._blocks_rng.random())
             for _ in range(3):
                 await self._pause()
                 value = b"%d by %s" % (token, self._value())
