@@ -89,6 +89,7 @@ def test_released_cluster_is_upgraded_node_by_node_under_load(tmp_path):
                 for node in cluster.nodes:
                     count = load.acknowledged
                     assert client.incr("upgraded") == node.id
+                    assert not any(each.state_version == STATE_VERSION for each in client.status())
                     assert node.stop().status == 0
                     node.start()
                     wait_until(lambda node=node: has_caught_up(cluster, node), f"{node} has caught up", 30.0)
@@ -97,6 +98,11 @@ def test_released_cluster_is_upgraded_node_by_node_under_load(tmp_path):
                 count = load.acknowledged
                 wait_until(lambda: load.acknowledged > count + 10 or load.error, "writes go on")
             assert load.error is None
+            tenant = client.queue("hooks/anna")
+            tenant.set_limits(running=1)
+            id = tenant.put("needs the new version")
+            client.queue_group(prefix="hooks/", keep=60).take(30).ack()
+            assert tenant.wait(id, timeout=30).state == "done"
             wait_until(lambda: not client.keys("short/"), "the keys of both versions have ended")
             assert (client.entry("before").lease, client.queue("mails").stats().delayed) == (lease, 1)
             assert all(3000 < client.ttl(key) < 3600 for key in ("before", "count", "calls"))

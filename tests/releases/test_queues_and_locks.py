@@ -76,3 +76,12 @@ def test_worker_of_the_last_release_obeys_the_limits(tmp_path):
             client.queue("q").set_limits(running=1, per_second=2)
         done = run([sys.executable, "-c", LIMITED_WORKER, *cluster.addresses], tmp_path, 120, env=environment)
     assert (done.stderr, done.stdout) == ("", "2.0.0 True\n")
+
+
+def test_backup_with_the_last_release_fails_after_the_upgrade_and_leaves_no_file(tmp_path):
+    program = program_of(LAST_RELEASE, tmp_path / "released").with_name("client.py")
+    with Cluster(tmp_path / "cluster", 1, is_forked=True) as cluster:
+        cluster.start()
+        done = run([sys.executable, str(program), *cluster.addresses, "BACKUP", "backup"], tmp_path, 120)
+    assert (done.status, "written by another version" in done.stdout) == (1, True)
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["cluster", "released"]

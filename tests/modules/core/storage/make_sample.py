@@ -13,10 +13,14 @@ import subprocess
 import sys
 import tarfile
 import tempfile
+import threading
 from base64 import b64encode
 from pathlib import Path
 
 import raftkv
+from raftkv.client.coordination.queues.started import StartedJob, mark_started
+from raftkv.client.internal import run_on_store
+from raftkv.client.store import RemoteStore
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.etcd_calls import Calls
 
@@ -121,6 +125,26 @@ def coordinate(client, name):
     ordered.put("x", id="x", ordering_key="anna")
     ordered.take().fail("a reason")
     ordered.pause()
+    serve_tenant(client, name)
+
+
+def serve_tenant(client, name):
+    """Guarded writes, limits, a take by prefix, a kept result, and started jobs: one is abandoned, and one held."""
+    with client.lock(f"{name}/lock"):
+        client.set(f"{name}/guarded", "v")
+    tenant = client.queue(f"{name}/hooks/anna")
+    tenant.set_limits(running=2, per_second=0.001)
+    client.transaction(then=[tenant.putting(id, id=id) for id in ("kept", "limited")])
+    stop = threading.Event()
+    client.queue_group(prefix=f"{name}/hooks/", keep=10**9).work(lambda job: stop.set() or 200, stop=stop)
+    queue = client.queue(f"{name}/started", ttl=10**6)
+    for id in b"abandoned", b"held":
+        queue.put("task", id=id.decode())
+        job = queue.take()
+        lease = client.entry(job.compare().key).lease
+        assert run_on_store(client, mark_started, StartedJob(job.queue, id, lease, job.token, None))
+        if id == b"abandoned":
+            run_on_store(client, RemoteStore.revoke, lease)
 
 
 def write_together(addresses):

@@ -7,7 +7,8 @@ with padded segments, a commit mark, and votes that are bound to directories. `s
 times of leases (version 6 of the log, format 4 of snapshots) and the members' names. `machine-8` is the first with the
 operations of times to live, locks and queues, and the times of revisions. `machine-9` is the first with deadlines and
 quotas (version 7 of the log, format 5 of snapshots). `machine-10` is the first with the settings of the wall clocks
-(format 6 of snapshots). `machine-11` is the first with ordering keys and pauses.
+(format 6 of snapshots). `machine-11` is the first with ordering keys and pauses. `machine-12` is the first with guarded
+writes, started jobs, limits of queues and kept results.
 `identities` has the file `identity` of node 1 of `log-5` with each optional field.
 `recovery` has that node in the middle of `raftkv recover --replaces-original`, with ancestors in identity and snapshot.
 `compressed` has a file of `BACKUP --compress`, of a node with the keys `colour` and `user/0` to `user/99`.
@@ -30,7 +31,10 @@ from random import Random
 
 import pytest
 
+from raftkv.common.protocol.job_results import decode_result
 from raftkv.common.protocol.operations import Batch, Code, Operation, Result, Status, encode_batch
+from raftkv.common.protocol.queue_keys import FAILED, RESULT, TAKEN
+from raftkv.common.protocol.started_marks import decode_mark
 from raftkv.core.raft.configuration import decode_configuration
 from raftkv.core.raft.types import NOT_CAUGHT_UP, Config, Configuration, Entry, EntryKind, HardState, LogPosition
 from raftkv.core.replica.replica import Replica
@@ -240,6 +244,27 @@ def test_sample_of_state_machine_11_has_orders_and_pauses(tmp_path):
         jobs = [(job.id, job.is_blocked) for job in first_jobs(machine, name, 10, 0)]
         assert (name in machine.jobs.paused, jobs) == (True, [(b"z", False), (b"y", True), (b"x", True)])
         assert describe_failed_job(machine, name, b"failed").ordering_key == b"anna"
+
+
+def test_sample_of_state_machine_12_has_guards_limits_results_and_started_jobs(tmp_path):
+    unpack(SAMPLES / "machine-12/data.tar.xz", tmp_path)
+    restored = StateMachine()
+    with closing(SnapshotFile.open(OS_DISK, str(tmp_path / "backup.raftkv"))) as file:
+        restored.restore(decode(file)[1])
+    with closing(Storage(tmp_path / "n1", member_id=1, members=read_identity(tmp_path / "n1").members)) as storage:
+        entries = storage.entries(storage.first_index(), storage.last_index(), 1 << 30)
+        replayed = machine_of(storage, storage.last_index())
+    writes = [decode_writes(entry) for entry in entries if entry.kind in (EntryKind.BATCH, EntryKind.CHECKED)]
+    assert any(guards for _, guards, *_ in writes)
+    codes = {code for each in writes for code in each[-2]}
+    assert codes >= {Code.START_JOB, Code.SET_QUEUE_LIMITS, Code.TAKE_JOB_BY_PREFIX, Code.FINISH_JOB}
+    for machine, name in (restored, b"before"), (replayed, b"after"):
+        tenant, started = name + b"/hooks/anna", name + b"/started"
+        assert machine.jobs.limits.of(tenant) == (2, 0.001)
+        assert (machine.jobs.free(tenant), machine.jobs.takeable(tenant, machine.time_ms)) == (1, 0)
+        assert decode_result(machine.get(tenant + RESULT + b"kept")) == (1, b"value 200")
+        assert machine.get(started + FAILED + b"abandoned") == b'"task"'
+        assert decode_mark(machine.get(started + TAKEN + b"held"))
 
 
 # ---- before the first release ----------------------------------------------------------------------------------------
