@@ -180,8 +180,8 @@ def test_hung_task_is_named_set_aside_and_retried(cluster, app, worker, admin, p
 
 
 def test_task_that_a_hung_worker_has_prefetched_goes_to_another_worker(app, worker, admin, gate):
-    worker(*ONE_SLOT, ACKS_EARLY="1")
-    app.tasks["wait"].delay(gate.name)
+    worker(*ONE_SLOT, "--queues", "celery,other", ACKS_EARLY="1")
+    app.tasks["wait"].apply_async([gate.name], queue="other")  # DOCTOR names only the longest hold of a queue
     wait_until(lambda: gate.runs, "the worker hangs")
     result = app.tasks["echo"].delay(1)
     finding = await_finding(admin, f"echo[{result.id}]", "only prefetched")
