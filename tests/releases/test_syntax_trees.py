@@ -26,7 +26,7 @@ HARMLESS = {
     "core/state/coordination/job_index.py: JobIndex.__init__ 16fed330": (
         "`abandoned` has an effect only from STARTED_VERSION on"
     ),
-    "core/state/entries.py: decode_writes 5022d4c5": "guards are malformed before GUARDS_VERSION, as in the release",
+    "core/state/entries.py: decode_writes dd0d9234": "guards are malformed before GUARDS_VERSION, as in the release",
     "core/state/machine.py: StateMachine._apply_operations b05c05db": "guards count only from GUARDS_VERSION on",
     "common/protocol/operations.py: OPERATIONS[Code.FINISH_JOB] 0d0f4b0b": "refused before version 12",
     "core/state/operations.py: EFFECTS[Code.FINISH_JOB] a37fed49": "refused before version 12",
