@@ -14,49 +14,75 @@ from tests.releases.test_constants import constants_of
 from tests.support.releases import LAST_RELEASE, ROOT, program_of, sources_of
 
 HARMLESS = {
-    "common/protocol/operations.py: OPERATIONS[Code.START_JOB] 113b94b5": "refused before version 12",
-    "core/state/operations.py: EFFECTS[Code.START_JOB] e600581d": "refused before version 12",
-    "core/state/entries.py: _GROUPED 1e82c61e": "only the leader reads it",
-    "core/state/operations.py: execute_operations 86f2d34f": "only from STARTED_VERSION on",
-    "core/state/coordination/queues.py: return_job b3a13398": "only from STARTED_VERSION on",
-    "core/state/coordination/queues.py: _set_aside 91fb55f7": "only returns the key too",
-    "core/state/coordination/job_index.py: JobIndex.update e1f0aa43": (
-        "`abandoned` has an effect only from STARTED_VERSION on"
-    ),
-    "core/state/coordination/job_index.py: JobIndex.__init__ 16fed330": (
-        "`abandoned` has an effect only from STARTED_VERSION on"
-    ),
-    "core/state/entries.py: decode_writes dd0d9234": "guards are malformed before GUARDS_VERSION, as in the release",
-    "core/state/machine.py: StateMachine._apply_operations b05c05db": "guards count only from GUARDS_VERSION on",
+    "common/protocol/key_ranges.py: quoted ee87499c": "the quotas use the released code, in quoting.py",
     "common/protocol/operations.py: OPERATIONS[Code.FINISH_JOB] 0d0f4b0b": "refused before version 12",
-    "core/state/operations.py: EFFECTS[Code.FINISH_JOB] a37fed49": "refused before version 12",
+    "common/protocol/operations.py: OPERATIONS[Code.RETURN_JOB_BY_PREFIX] e6bab93e": "refused before version 12",
+    "common/protocol/operations.py: OPERATIONS[Code.SET_QUEUE_LIMITS] b55a39d7": "refused before version 12",
+    "common/protocol/operations.py: OPERATIONS[Code.START_JOB] 2d40f311": "refused before version 12",
+    "common/protocol/operations.py: OPERATIONS[Code.TAKE_JOB_BY_PREFIX] e6309836": "refused before version 12",
+    "common/protocol/versions.py: STATE_VERSION 4f28eec8": "a leader records a version only once all members have it",
+    "core/state/activity.py: Activity.__init__ be8dd824": "only for statistics",
+    "core/state/coordination/job_index.py: JobIndex.__init__ 4024520b": (
+        "adds statistics, and indexes that count only from version 12 on"
+    ),
     "core/state/coordination/job_index.py: JobIndex._note_orphan 6fc31773": "`settle_orders` checks the version",
-    "core/state/coordination/queues.py: settle_orders 2bcb70b8": "deletes a result only from RESULTS_VERSION on",
-    "core/state/store.py: Store._index_if_delay 74db782e": "only the leader's proposals depend on `delays`",
     "core/state/coordination/job_index.py: JobIndex._update_control_key cde0dd2c": (
         "limits count only from LIMITS_VERSION on"
     ),
+    "core/state/coordination/job_index.py: JobIndex._update_job 18c605bb": (
+        "keeps the blocked jobs themselves, whose number stays the same"
+    ),
+    "core/state/coordination/job_index.py: JobIndex.finish_restore 49a52417": (
+        "the order of the blocked jobs is only for statistics"
+    ),
+    "core/state/coordination/job_index.py: JobIndex.oldest_never_held 852b2176": "only for statistics",
+    "core/state/coordination/job_index.py: JobIndex.update 6e835ed8": (
+        "adds statistics, and indexes that count only from version 12 on"
+    ),
+    "core/state/coordination/job_order.py: JobOrder.__init__ 0443b31c": (
+        "keeps the blocked jobs themselves, whose number stays the same"
+    ),
+    "core/state/coordination/job_order.py: JobOrder.blocked 2dc14529": (
+        "keeps the blocked jobs themselves, whose number stays the same"
+    ),
+    "core/state/coordination/job_outcomes.py: Change a2bb2848": "only for statistics",
+    "core/state/coordination/queue_table.py: QueueIndex.free e33f25ab": (
+        "keeps the blocked jobs themselves, whose number stays the same"
+    ),
+    "core/state/coordination/queues.py: _choose 330d80e3": "limits count only from LIMITS_VERSION on",
     "core/state/coordination/queues.py: _encode_job af86a22a": (
         "differs only for limits and takes by prefix, from version 12 on"
     ),
     "core/state/coordination/queues.py: _label 321ecfbf": (
         "differs only for limits and takes by prefix, from version 12 on"
     ),
-    "core/state/coordination/queues.py: _choose 330d80e3": "limits count only from LIMITS_VERSION on",
+    "core/state/coordination/queues.py: _set_aside aeadb0ba": "only returns the key too",
     "core/state/coordination/queues.py: _take 108f9067": (
         "differs only for limits and takes by prefix, from version 12 on"
     ),
-    "core/state/store.py: Store.restore_keys 82dfee07": "limits count only from LIMITS_VERSION on",
+    "core/state/coordination/queues.py: return_job 974faf56": "only from STARTED_VERSION on",
+    "core/state/coordination/queues.py: settle_orders 2bcb70b8": "deletes a result only from RESULTS_VERSION on",
+    "core/state/entries.py: _GROUPED 7245e879": "only the leader reads it",
+    "core/state/entries.py: decode_writes dd0d9234": "guards are malformed before GUARDS_VERSION, as in the release",
     "core/state/machine.py: StateMachine._adopt_settings dd8ac58c": "limits count only from LIMITS_VERSION on",
-    "core/state/operations.py: EFFECTS[Code.SET_QUEUE_LIMITS] 5f0f2fc2": "refused before version 12",
-    "core/state/operations.py: EFFECTS[Code.TAKE_JOB_BY_PREFIX] ca6953f9": "refused before version 12",
+    "core/state/machine.py: StateMachine._apply_operations b05c05db": "guards count only from GUARDS_VERSION on",
+    "core/state/machine.py: StateMachine.apply 48a0cb45": (
+        "resets statistics, and the turns of takes by prefix, from version 12 on"
+    ),
+    "core/state/operations.py: EFFECTS[Code.FINISH_JOB] a37fed49": "refused before version 12",
     "core/state/operations.py: EFFECTS[Code.RETURN_JOB_BY_PREFIX] 7ab0514a": "refused before version 12",
+    "core/state/operations.py: EFFECTS[Code.SET_QUEUE_LIMITS] 5f0f2fc2": "refused before version 12",
+    "core/state/operations.py: EFFECTS[Code.START_JOB] fb0c6216": "refused before version 12",
+    "core/state/operations.py: EFFECTS[Code.TAKE_JOB_BY_PREFIX] ca6953f9": "refused before version 12",
     "core/state/operations.py: RECALLS[Code.TAKE_JOB_BY_PREFIX] 44be71ff": "refused before version 12",
-    "common/protocol/operations.py: OPERATIONS[Code.SET_QUEUE_LIMITS] b55a39d7": "refused before version 12",
-    "common/protocol/operations.py: OPERATIONS[Code.TAKE_JOB_BY_PREFIX] e6309836": "refused before version 12",
-    "common/protocol/operations.py: OPERATIONS[Code.RETURN_JOB_BY_PREFIX] e6bab93e": "refused before version 12",
-    "common/protocol/key_ranges.py: quoted ee87499c": "the quotas use the released code, in quoting.py",
-    "common/protocol/versions.py: STATE_VERSION 51169b4c": "a leader records a version only once all members have it",
+    "core/state/operations.py: execute_batch 5b8d90d5": "only for statistics",
+    "core/state/operations.py: execute_operations 42e4434a": (
+        "adds statistics, and sets started jobs aside from STARTED_VERSION on"
+    ),
+    "core/state/store.py: Store.__init__ 60510c99": "only for statistics",
+    "core/state/store.py: Store._index_if_delay 74db782e": "only the leader's proposals depend on `delays`",
+    "core/state/store.py: Store.delete_all 88c764e0": "only for statistics",
+    "core/state/store.py: Store.restore_keys 82dfee07": "limits count only from LIMITS_VERSION on",
 }
 """The definitions that differ from the last release's, each with one line on why no replica can diverge, such as
 `"core/state/sorting.py: is_unsorted 1a2b3c4d": "only decides when the keys are sorted"`. The test prints the key. It
