@@ -5,7 +5,7 @@ Celery sends no signal before it begins to consume a queue, so this wraps its me
 
 from collections.abc import Callable
 from functools import cache, partial, wraps
-from typing import Any
+from typing import Any, Final
 
 from celery import signals
 from celery.exceptions import WorkerShutdown
@@ -15,6 +15,8 @@ from celery.worker.consumer import Consumer, Tasks
 from raftkv.contrib.celery.applications import OtherApplication, QueueClaims, name_of
 from raftkv.contrib.celery.transport import Transport
 from raftkv.contrib.common import LOG
+
+_GOES_ON: Final = "raftkv: the worker goes on without this queue: %s"
 
 
 @cache
@@ -61,12 +63,17 @@ def _claim_queues(consumer: Any, transport: Transport) -> None:
         return
     if (claims := _claims_of(consumer)) is None:
         claims = consumer.raftkv_claims = QueueClaims(transport.broker, application, transport.ttl)
-    try:
-        for queue in consumer.task_consumer.queues:
+    for queue in consumer.task_consumer.queues:
+        try:
             claims.add(queue.name)
-    except OtherApplication as error:
-        LOG.critical("raftkv: %s", error)
-        raise WorkerShutdown(1) from None
+        except OtherApplication as error:
+            if not getattr(consumer, "raftkv_has_begun", False):
+                LOG.critical("raftkv: %s", error)
+                raise WorkerShutdown(1) from None
+            # When Celery 5.6 reconnects, it also consumes the queues to which the worker has only sent tasks.
+            LOG.error(_GOES_ON, error)
+            consumer.task_consumer.cancel_by_queue(queue.name)
+    consumer.raftkv_has_begun = True
 
 
 def _add_queue(add: Callable[..., None]) -> Callable[..., None]:
@@ -76,7 +83,7 @@ def _add_queue(add: Callable[..., None]) -> Callable[..., None]:
             if claims := _claims_of(consumer):
                 claims.add(_resolved(consumer, queue))
         except OtherApplication as error:
-            LOG.error("raftkv: the worker goes on without this queue: %s", error)
+            LOG.error(_GOES_ON, error)
         else:
             add(consumer, queue, *arguments, **options)
 

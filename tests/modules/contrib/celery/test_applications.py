@@ -105,3 +105,15 @@ def test_running_worker_adds_a_queue_only_once_the_other_application_has_left_it
     blog.process.terminate()
     blog.process.wait(30)
     assert is_granted(shop, "celery")
+
+
+@slow_test
+def test_worker_that_reconnects_goes_on_without_a_new_queue_of_another_application(app, worker, claims):
+    claims("shop").add("mail")
+    blog = worker("--without-mingle", APP_NAME="blog")
+    foreign = app.tasks["total"].apply_async([[1, 2]], queue="mail")
+    app.control.broadcast("reconnect", {"new_queue": "mail"})
+    wait_until(lambda: "has a worker of the application 'shop'" in blog.output(), "the worker checks the queue")
+    assert app.tasks["total"].delay([1, 2]).get(30) == 3
+    assert blog.process.poll() is None
+    assert foreign.state == "PENDING"

@@ -1,11 +1,14 @@
 """An application of Celery. Workers import it as `celery_app:worker_app`."""
 
 import os
+import signal
+import sys
 
 from celery import Celery, shared_task
 from celery.exceptions import Reject
+from celery.worker.control import control_command
 
-import raftkv.contrib.celery  # noqa: F401
+import raftkv.contrib.celery
 from tests.modules.contrib.programs.gates import pass_gate
 
 TTL = 60
@@ -66,3 +69,23 @@ def reject():
 def crash(gate):
     pass_gate(gate)
     os.kill(os.getpid(), 9)
+
+
+@shared_task(name="exit")
+def exit_with_status():
+    sys.exit(3)
+
+
+@shared_task(name="ignore_sigterm")
+def ignore_sigterm(gate):
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+    pass_gate(gate)
+
+
+@control_command()
+def reconnect(state, new_queue):
+    """Reconnect with a further queue, as Celery 5.6 does once the worker has sent a task to it."""
+    state.app.amqp.queues.select_add(new_queue)
+    receiver = state.consumer.connection.transport.receiver
+    receiver.failure = raftkv.Error("the test ends the connection", "UNAVAILABLE")
+    receiver.wake_connection()
