@@ -36,8 +36,8 @@ from raftkv.client.internal import (
     touch_lease,
 )
 from raftkv.contrib.celery import pieces
-from raftkv.contrib.celery.calls import Purpose, await_client, call, write
-from raftkv.contrib.common import outlast_refusals
+from raftkv.contrib.celery.calls import UNSTORED, Purpose, await_client, call, write
+from raftkv.contrib.common import PAUSE_S, outlast_refusals
 from raftkv.contrib.eviction import warn_of_eviction
 
 LARGE: Final = "/large"
@@ -132,10 +132,12 @@ class Broker:
             cancelled: int = call(run_on_store, self.client, cancel_all, self.queue_key(name).encode(), progress)
         return cancelled
 
-    def remove_in_background(self, job: StartedJob) -> None:
-        """Remove the job of a task that has ended after its connection was closed."""
+    def remove_in_background(self, job: StartedJob, task_id: str | None) -> None:
+        """Remove the job of a task that has ended, and whose connection is closed."""
 
         def remove() -> None:
+            while task_id in UNSTORED.task_ids:  # if the worker dies without a stored result, the job must stay
+                time.sleep(PAUSE_S)
             with suppress(Error, OperationalError):  # the job stays among the failed ones
                 outlast_refusals(lambda: run_on_store(self.client, remove_finished, job))
 

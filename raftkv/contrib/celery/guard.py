@@ -54,19 +54,23 @@ def _guarded(base: Any) -> type:
             super().on_accepted(*arguments, **options)
 
         def on_success(self, failed__retval__runtime: Any, **options: Any) -> Any:
+            # Other pools than prefork report SystemExit as a bare exception, at which Celery fails, and ends no task.
+            if self.raftkv_note_end and not isinstance(failed__retval__runtime, tuple):
+                return self.on_failure(failed__retval__runtime)
             outcome = super().on_success(failed__retval__runtime, **options)
-            if not failed__retval__runtime[0]:  # else Celery has called `on_failure`
-                _note_end(self)
+            has_failed, _, runtime = failed__retval__runtime
+            if not has_failed:  # else Celery has called `on_failure`
+                _note_end(self, has_result=runtime is not None)  # a killed greenlet has no runtime
             return outcome
 
         def on_timeout(self, soft: bool, timeout: float) -> None:
             super().on_timeout(soft, timeout)
             if not soft:
-                _note_end(self)
+                _note_end(self, has_result=False)
 
         def _announce_revoked(self, *arguments: Any, **options: Any) -> None:
             super()._announce_revoked(*arguments, **options)
-            _note_end(self)
+            _note_end(self, has_result=True)
 
         def on_failure(self, *arguments: Any, **options: Any) -> Any:
             """Record that the task has begun, so that the attempt counts. A process of the pool may die before it
@@ -74,7 +78,7 @@ def _guarded(base: Any) -> type:
             self.message.channel.note_begun(self.message.delivery_tag)
             outcome = super().on_failure(*arguments, **options)
             if not self._already_cancelled:  # by a cold shutdown, whose end sets the job aside
-                _note_end(self)
+                _note_end(self, has_result=options.get("return_ok", False))
             return outcome
 
         def _success_was_stored(self) -> Any:
@@ -86,9 +90,12 @@ def _guarded(base: Any) -> type:
     return Request
 
 
-def _note_end(request: Any) -> None:
-    """Call this after Celery has stored the task's last state, so that a worker that dies in between loses nothing."""
-    if (note_end := request.raftkv_note_end) is not None:
+def _note_end(request: Any, has_result: bool) -> None:
+    """Call this after Celery has stored the task's last state, so that a worker that dies in between loses nothing.
+
+    During a cold shutdown, Celery stores no state for a task that has no result of its own. Its job then stays held,
+    and the end of the worker sets it aside."""
+    if (note_end := request.raftkv_note_end) is not None and (has_result or not state.should_terminate):
         request.raftkv_note_end = None
         note_end()
 

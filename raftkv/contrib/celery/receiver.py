@@ -121,6 +121,8 @@ class Receiver:
         """Queue and id of a job -> cluster id and token, for finished tasks whose acknowledgement the cluster has not
         confirmed. If this worker takes such a job again, it only repeats the acknowledgement. But the task runs again
         if an operator has retried it, or if the cluster's id has changed: a restored cluster may lack its result."""
+        self._unremoved: dict[StartedJob, str | None] = {}
+        """The started jobs whose tasks have ended, with the tasks' ids, until the cluster has removed them."""
         self._pauses = Pauses(broker.queue_key)
         self._is_closed = False
         self._process = os.getpid()
@@ -151,6 +153,7 @@ class Receiver:
             await self._client.close()
             self._held.clear()
             self._unconfirmed.clear()
+            self._unremoved.clear()
             self.test = test
             self._client = await self._connect()
 
@@ -227,7 +230,7 @@ class Receiver:
         with suppress(RuntimeError):  # the loop is closed
             self._dispatcher.defer(send, len(self._held))
         if self._is_closed and delivery.started:  # Celery has reconnected while the task ran
-            self._broker.remove_in_background(delivery.started)
+            self._broker.remove_in_background(delivery.started, delivery.task_id)
 
     async def _follow_pauses(self) -> None:
         while True:
@@ -279,6 +282,8 @@ class Receiver:
         self._thread.stop()
         self.wakeup_socket.close()
         self._wakeup_writer.close()
+        for started, task_id in self._unremoved.items():  # Celery may be reconnecting in an outage
+            self._broker.remove_in_background(started, task_id)
 
     def _group(self, names: list[str], ordered: bool = False) -> AsyncQueueGroup[bytes]:
         return self._client.queue_group([*map(self._broker.queue_key, names)], RAW, self._ttl, ordered=ordered)
@@ -464,10 +469,12 @@ class Receiver:
         self._unconfirmed.pop(tag, None)
 
     async def _ack_started(self, started: StartedJob, delivery: Delivery, job: AsyncJob[bytes]) -> None:
+        self._unremoved[started] = delivery.task_id
         try:
             await self._ack(delivery, job)
         except Error:  # the job may have been set aside
             await _retry(partial(internal.remove_finished, job.ticket.store, started))
+        self._unremoved.pop(started, None)
 
 
 async def _mark_started(job: AsyncJob[bytes], started: StartedJob) -> None:

@@ -6,12 +6,14 @@ import signal
 import pytest
 from kombu import Queue
 
-from raftkv import Delete
+from raftkv import Client, Delete
 from raftkv.client.internal import run_on_store
 from raftkv.client.store import RemoteStore
+from raftkv.testing import RaftCluster
 from raftkv.tools.shell.commands.queues import queues, retry
 from raftkv.tools.shell.main import main
 from tests.modules.contrib.celery.conftest import jobs
+from tests.modules.contrib.programs.celery_app import make_app
 from tests.modules.contrib.programs.gates import Gate
 from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
@@ -60,6 +62,20 @@ def test_end_of_a_task_deletes_its_job_also_if_it_was_set_aside(
     wait_until(lambda: ((stats := jobs(client, prefix).stats()).running, stats.failed) == expected, "the job is there")
     note_end()
     wait_until(lambda: has_no_trace(client, prefix), "the job, its record and its pieces are deleted")
+
+
+@slow_test
+def test_task_that_ends_in_an_outage_is_deleted_although_its_connection_is_closed_meanwhile(prefix, name):
+    with RaftCluster(1) as cluster, Client(cluster.addresses) as client:
+        with make_app(f"raftkv://{cluster.addresses[0]}", prefix) as app, app.connection() as connection:
+            app.tasks["echo"].delay(1)
+            message = Queue("celery")(connection).get()
+            note_end = message.channel.acknowledge_early(message.delivery_tag)
+            wait_until(lambda: marks(client, name), "the job is marked")
+            cluster.nodes[0].kill()
+            note_end()
+        cluster.nodes[0].start()
+        wait_until(lambda: has_no_trace(client, prefix), "the job is deleted")
 
 
 def test_task_is_deleted_at_its_start_in_a_cluster_without_marks(app, connection, client, prefix, monkeypatch):
@@ -123,6 +139,7 @@ def test_task_leaves_no_job_however_it_ends(app, worker, client, prefix, name, t
     gate = Gate(tmp_path / "gate")
     tasks = app.tasks
     results = [tasks["total"].delay([1]), tasks["total"].delay(None), tasks["retry"].delay()]
+    results.append(tasks["exit"].delay())
     tasks["reject"].delay()
     if pool in ("prefork", "gevent"):
         results.append(tasks["wait"].apply_async([str(tmp_path / "timed")], time_limit=1))
@@ -137,6 +154,18 @@ def test_task_leaves_no_job_however_it_ends(app, worker, client, prefix, name, t
     else:
         gate.open()
     wait_until(lambda: not client.keys(name + b"/"), "all jobs are deleted")
+
+
+@slow_test
+def test_task_that_reaches_its_time_limit_during_a_cold_shutdown_is_kept(app, worker, client, prefix, name, tmp_path):
+    gate = Gate(tmp_path / "gate")
+    running = worker("--without-mingle", ACKS_EARLY="1")
+    result = app.tasks["ignore_sigterm"].apply_async([gate.name], time_limit=5)
+    wait_until(lambda: gate.runs and marks(client, name), "the task runs")
+    running.process.send_signal(signal.SIGQUIT)
+    running.process.wait(30)
+    assert not result.ready()
+    wait_until(lambda: jobs(client, prefix).stats().failed == 1, "the job is set aside")
 
 
 @slow_test
