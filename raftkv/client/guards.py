@@ -1,8 +1,11 @@
 """Makes the writes inside the `with` block of a lock or an election conditional on it.
 
 The context variable `SCOPE` has the blocks that the current thread or task is in. A task inherits it, and so may
-another thread, which is why a scope names its thread. A write gets its `Guard` when the call begins. The session sends
-the guard with each attempt (protocol/guards.py), and the state machine checks it.
+another thread, which is why a block names its thread. That other thread must keep the blocks that it has inherited,
+since asgiref's `sync_to_async` and `async_to_sync` copy its variables back to their caller.
+
+A write gets its `Guard` when the call begins. The session sends the guard with each attempt (protocol/guards.py), and
+the state machine checks it.
 
 A block may end in another context than the one that has begun it, and tasks keep their copies of a scope. So ending a
 block changes the `Block` itself, which then counts in no context.
@@ -105,12 +108,12 @@ def encode_guards(writes: Iterable[NumberedWrite]) -> bytes:
 
 
 class Blocks:
-    """The open `with` blocks of one lock or election, and the ticket that guards their writes."""
+    """The open `with` blocks of one lock or election, and the tickets that guard their writes."""
 
     def __init__(self, store: object) -> None:
         """`store` identifies the client."""
         self.store = store
-        self.ticket: HeldTicket | None = None
+        self._ticket: HeldTicket | None = None
         """The latest ticket, from its acquisition until the program releases it, even if it is lost."""
         self._open: list[Block] = []
 
@@ -119,36 +122,55 @@ class Blocks:
         the block's writes."""
         block = Block(self, owner)
         self._open.append(block)
-        SCOPE.set(Scope([*_open_blocks(), block], threading.get_ident()))
+        if (ticket := self._ticket) is not None and owner in (None, ticket.owner):
+            block.ticket = ticket
+        SCOPE.set(Scope([*_open_blocks(), block]))
 
     def end(self) -> None:
         """End the caller's innermost block. If the caller has none, end the latest one that another has begun."""
         blocks = _open_blocks()
-        for block in ([each for each in blocks if each.of is self] or self._open)[-1:]:
+        thread = threading.get_ident()
+        for block in ([each for each in blocks if each.of is self and each.thread == thread] or self._open)[-1:]:
             block.of = None
             self._open.remove(block)
         blocks = [block for block in blocks if block.of is not None]
-        SCOPE.set(Scope(blocks, threading.get_ident()) if blocks else None)
+        SCOPE.set(Scope(blocks) if blocks else None)
+
+    def note_acquisition(self, ticket: HeldTicket) -> None:
+        """Let the ticket guard the blocks of its owner. The block of a former holder keeps its lost ticket."""
+        self._ticket = ticket
+        for block in self._open.copy():
+            if block.owner in (None, ticket.owner):
+                block.ticket = ticket
+
+    def note_release(self) -> None:
+        """End the condition that the latest ticket has imposed."""
+        for block in self._open.copy():
+            if block.ticket is self._ticket:
+                block.ticket = None
+        self._ticket = None
 
 
 class Block:
-    __slots__ = ("of", "owner")
+    __slots__ = ("of", "owner", "thread", "ticket")
 
     def __init__(self, of: Blocks, owner: object) -> None:
         self.of: Blocks | None = of
         """None once the block has ended."""
         self.owner = owner
+        self.thread = threading.get_ident()
+        self.ticket: HeldTicket | None = None
 
 
 class Scope:
-    """The blocks that a thread or task is in, outermost first."""
+    """The blocks that a context is in, outermost first. Only those of the current thread guard a write."""
 
-    __slots__ = ("_guard", "blocks", "thread")
+    __slots__ = ("_guard", "blocks", "works_for")
 
-    def __init__(self, blocks: Sequence[Block], thread: int | None) -> None:
+    def __init__(self, blocks: Sequence[Block], works_for: int | None = None) -> None:
         self.blocks = blocks
-        self.thread = thread
-        """None if the scope applies in any thread."""
+        self.works_for = works_for
+        """If set, the blocks of this thread count instead."""
         self._guard: Guard | None = None
         """The latest result of `guard_of`. Consecutive writes share it, and so one guard in their request."""
 
@@ -156,15 +178,14 @@ class Scope:
         """Return the guard for a call of the client with this store, or None if the call needs none."""
         if code not in _WRITES and not (code == _REQUEST and _changes_keys(key, value)):
             return None
-        if self.thread != threading.get_ident() and self.thread is not None:
-            return None
+        thread = self.works_for or threading.get_ident()
         tickets = [
             ticket
             for block in self.blocks
             if (of := block.of) is not None
             and of.store is store
-            and (ticket := of.ticket) is not None
-            and block.owner in (None, ticket.owner)
+            and block.thread == thread
+            and (ticket := block.ticket) is not None
         ]
         if not tickets:
             return None
@@ -179,9 +200,7 @@ SCOPE: Final[ContextVar[Scope | None]] = ContextVar("raftkv_scope", default=None
 
 def _open_blocks() -> list[Block]:
     scope = SCOPE.get()
-    if scope is None or scope.thread not in (threading.get_ident(), None):
-        return []
-    return [block for block in scope.blocks if block.of is not None]
+    return [] if scope is None else [block for block in scope.blocks if block.of is not None]
 
 
 def _changes_keys(kind: bytes, message: bytes) -> bool:
@@ -193,7 +212,8 @@ def _changes_keys(kind: bytes, message: bytes) -> bool:
 
 def scope_for_helpers() -> Scope | None:
     """Return the caller's scope for the coroutines that work for it on the background thread."""
-    return Scope(blocks, None) if (blocks := _open_blocks()) else None
+    scope = SCOPE.get()
+    return None if scope is None else Scope(scope.blocks, scope.works_for or threading.get_ident())
 
 
 @contextmanager

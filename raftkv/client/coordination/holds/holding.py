@@ -176,7 +176,7 @@ class AsyncHolding(AsyncReleasing):
                 self.lost.clear()
             ticket.hand_over(owner, self._report_loss)
             if self._blocks is not None:
-                self._blocks.ticket = ticket
+                self._blocks.note_acquisition(ticket)
             return True
         except BaseException:
             ticket.close()
@@ -206,7 +206,7 @@ class AsyncHolding(AsyncReleasing):
     def _stop_guarding(self) -> None:
         """Call this before the ticket is closed, since the next thread or task may then acquire the lock."""
         if self._blocks is not None:
-            self._blocks.ticket = None
+            self._blocks.note_release()
 
     def check_owner(self, owner: object) -> None:
         """Raise NotHeld if the lock is reentrant and another thread holds it, as `threading.RLock` does."""

@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 
 import pytest
+from asgiref.sync import async_to_sync, sync_to_async
 
 from raftkv import Absent, AsyncClient, Client, Delete, Get, NotApplied, NotHeld, Put
 from raftkv.client.guards import Guard
@@ -222,6 +223,46 @@ def test_block_that_ends_on_another_thread_leaves_no_condition(client, take_away
     lock.acquire()
     take_away(lock)
     client.set(name, "free")
+
+
+def test_former_holder_stays_refused_when_another_thread_acquires_the_same_object(client, other, take_away, name):
+    lock = client.lock(name)
+    with suppress(NotHeld), lock, ThreadPoolExecutor() as threads:
+        take_away(lock)
+        assert lock.lost.wait(60)
+        with other.lock(name):
+            assert not lock.acquire(blocking=False)
+        assert threads.submit(lock.acquire).result()
+        with pytest.raises(NotHeld):
+            client.set(name, "late")
+
+
+def test_block_goes_on_guarding_after_a_block_in_sync_to_async(client, addresses, take_away, name):
+    def use_another_lock():
+        with client.lock(f"{name}-inner"):
+            client.set(name, "inner")
+
+    async def main():
+        async with AsyncClient(addresses) as outer, outer.lock(name) as lock:
+            await sync_to_async(use_another_lock)()
+            take_away(lock)
+            await outer.set(name, "late")
+
+    with pytest.raises(NotHeld):
+        asyncio.run(main())
+    assert client.get(name) == b"inner"
+
+
+def test_block_goes_on_guarding_after_a_block_in_async_to_sync(client, addresses, take_away, name):
+    async def use_another_lock():
+        async with AsyncClient(addresses) as inner, inner.lock(f"{name}-inner"):
+            await inner.set(name, "inner")
+
+    with lost(client.lock(name), take_away):
+        async_to_sync(use_another_lock)()
+        with pytest.raises(NotHeld):
+            client.set(name, "late")
+    assert client.get(name) == b"inner"
 
 
 def test_other_holds_begin_and_end_after_the_loss(client, take_away, name):
