@@ -10,6 +10,7 @@ import pytest
 from asgiref.sync import async_to_sync, sync_to_async
 
 from raftkv import Absent, AsyncClient, Client, Delete, Get, NotApplied, NotHeld, Put
+from raftkv.client.coordination.holds.leases import KeptLease
 from raftkv.client.guards import Guard
 from tests.modules.client.coordination.holds.test_ends_of_holds import let_leases_run_out
 from tests.modules.client.real_nodes import call_lease
@@ -169,6 +170,13 @@ def test_pipelined_writes_of_a_block_precede_its_release(client, name):
     with client.lock(name):
         futures = [client.incr_async(f"{name}-count") for _ in range(600)]
     assert [future.result() for future in futures] == [*range(1, 601)]
+
+
+def test_release_waits_for_pipelined_writes_that_outlast_the_latest_renewal(client, name, monkeypatch):
+    monkeypatch.setattr(KeptLease, "remaining", 1e-6)
+    with client.lock(name):
+        futures = [client.set_async(f"{name}-value", bytes(2000)) for _ in range(3000)]
+    assert {future.exception() for future in futures} == {None}
 
 
 @pytest.mark.usefixtures("unaware")
