@@ -84,6 +84,7 @@ DETAILS: Final[Mapping[str, Details]] = {
         "warns if that revision is already compacted, as after a deletion that is larger than MAX_HISTORY_BYTES.",
         "It works in steps, so keys that are written meanwhile may stay. If it deletes such keys, the revision that "
         "it has printed does not contain those writes.",
+        "The keys of locks, semaphores and elections stay, even with `--all`. To free a lock, use `RELEASE`.",
         "The keys of locks, semaphores and elections stay, so that their holders keep them.",
     ],
     "SETNX": [_REST_OF_LINE],
