@@ -36,6 +36,8 @@ def release(tmp_path_factory):
 def start_mixed(cluster, release):
     command = cluster[OLD].command()
     cluster[OLD].command = lambda: [command[0], str(release), *command[2:]]
+    cluster.start([cluster[OLD], cluster[NEW]])  # two new nodes could found a cluster that the old one can't join
+    cluster.leader(60)
     cluster.start()
     with cluster.client(60) as client:
         client.put("k", "")  # waits until the history has begun
