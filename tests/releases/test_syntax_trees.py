@@ -14,6 +14,10 @@ from tests.releases.test_constants import constants_of
 from tests.support.releases import LAST_RELEASE, ROOT, program_of, sources_of
 
 HARMLESS = {
+    "core/state/etcd/writes.py: delete_keys 3158c911": "only tells `delete_all` which range stays empty",
+    "core/state/etcd/writes.py: _FEW_KEYS 1c98e553": "only chooses between two ways to the same state",
+    "core/state/etcd/transactions.py: _Transaction.run dfa3f45b": "only passes its puts to `delete_keys`",
+    "core/state/store.py: Store.delete_all 0c2cca66": "skips only the orphans whose keys the same range deletes",
     "common/protocol/key_ranges.py: quoted ee87499c": "the quotas use the released code, in quoting.py",
     "common/protocol/operations.py: OPERATIONS[Code.FINISH_JOB] 0d0f4b0b": "refused before version 12",
     "common/protocol/operations.py: OPERATIONS[Code.RETURN_JOB_BY_PREFIX] e6bab93e": "refused before version 12",

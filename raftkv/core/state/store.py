@@ -500,12 +500,18 @@ class Store:
         return id
 
     def delete_all(
-        self, keys: list[bytes], revision: int, is_range: bool = False, by_quota: bool = False
+        self,
+        keys: list[bytes],
+        revision: int,
+        is_range: bool = False,
+        by_quota: bool = False,
+        emptied: tuple[bytes, bytes | None] | None = None,
     ) -> list[bytes]:
         """Delete these keys, which must all exist, and return their records.
 
         `is_range` says that they are all keys of a range, as `index.keys` has just returned them. `by_quota` says that
-        they are evicted, and already subtracted from their quotas.
+        they are evicted, and already subtracted from their quotas. `emptied` is the start and the end of the range, if
+        the operation writes nothing into it. Whole queues are then deleted faster.
         """
         deleted: list[bytes] = []
         leases = self.leases
@@ -523,8 +529,7 @@ class Store:
                 leases.detach_all([lease_of(record) for record in records], some)
             if IN_QUEUES in b"".join(some) or self.tickets.has_any(some):
                 self.jobs.outcomes = None if is_range else self.activity.job_outcomes
-                for key, record in zip(some, records, strict=True):
-                    self._update_indexes(key, record, None)
+                self._remove_from_indexes(some, records, emptied)
                 self.jobs.outcomes = self.activity.job_outcomes
             if self.quotas.all and not by_quota:
                 self.quotas.update_all(some, records, [None] * len(some), self.leases)
@@ -537,6 +542,19 @@ class Store:
         else:
             self.index.changed += keys
         return deleted
+
+    def _remove_from_indexes(
+        self, keys: list[bytes], records: list[bytes], emptied: tuple[bytes, bytes | None] | None
+    ) -> None:
+        if emptied is None:
+            for key, record in zip(keys, records, strict=True):
+                self._update_indexes(key, record, None)
+            return
+        for key, record in self.jobs.remove_in_bulk(keys, records, emptied[0], emptied[1]):
+            self._update_indexes(key, record, None)
+        for record in records if self.delays.count else ():
+            if record[FLAGS_AT] >= TIMED_FLAGS:
+                self.delays.remove(lease_of(record))
 
     def _detach_from_leases(self, keys: list[bytes], records: list[bytes]) -> None:
         """Detach deleted keys from their leases, but leave their deadlines in the index."""

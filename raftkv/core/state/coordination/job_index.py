@@ -4,14 +4,18 @@ The index is derived from the keys, and every write updates it, even a write by 
 The results that operations get from the index depend only on the keys, and not on when the index was built.
 """
 
+from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from heapq import heappop, heappush
 from typing import Final, NamedTuple
 
 from raftkv.common.protocol.queue_keys import (
     CONTROL,
+    CRASH_MARKERS,
     FAILED,
     FAILED_ORDER,
+    FAILURE_RECORDS,
+    IN_QUEUES,
     JOBS,
     LIMITS,
     MAX_PRIORITY,
@@ -29,7 +33,7 @@ from raftkv.common.protocol.queue_keys import (
 )
 from raftkv.core.state.coordination.job_order import JobOrder, ascending
 from raftkv.core.state.coordination.job_outcomes import JobOutcomes
-from raftkv.core.state.coordination.job_times import RecentQueues, ServedPrefixes
+from raftkv.core.state.coordination.job_times import JobTimes, RecentQueues, ServedPrefixes
 from raftkv.core.state.coordination.queue_limits import QueueLimits
 from raftkv.core.state.coordination.queue_table import QueueIndex, QueueTable
 from raftkv.core.state.coordination.sorted_names import SortedNames
@@ -47,6 +51,10 @@ _OF_CONTROL: Final = CONTROL.removeprefix(TAKEN)
 _OF_ORDER: Final = ORDER.removeprefix(TAKEN)
 _OF_PAUSE: Final = PAUSE.removeprefix(TAKEN)
 _OF_LIMITS: Final = LIMITS.removeprefix(TAKEN), RATE_COUNT.removeprefix(TAKEN)
+_FOLDERS_IN_TAKEN: Final = ORDER, FAILED_ORDER, RESULT, PRIORITY, FAILURE_RECORDS, CRASH_MARKERS
+"""The parts of `.taken` that may have a key for each job."""
+_MIN_RUN: Final = 8
+"""Fewer keys of one folder are removed faster one by one."""
 _ORDER_ITEM_BYTES: Final = 350
 _LIMIT_BYTES: Final = 300
 _LARGE_BYTES: Final = 16 << 10
@@ -339,6 +347,62 @@ class JobIndex:
         if not (queue.jobs or queue.failed):
             self.queues.remove(name)
             self.recent.note_emptied(name, queue.times, time_ms)
+
+    def remove_in_bulk(
+        self, keys: list[bytes], records: list[bytes], start: bytes, end: bytes | None
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """Remove the deleted keys of whole queues from the index, much faster than `update`. Yields the other keys and
+        their records, for each of which the caller must call `update` before it asks for the next.
+
+        The keys are the next ones, in order, of the range from `start` to `end`. The operation must delete all of this
+        range, and write nothing into it: no orphan is noted, and the index of a queue is unusable until it is gone."""
+        at = 0
+        while at < len(keys):
+            name, part, _ = split_key(keys[at])
+            following = at + 1
+            if name and part and at + _MIN_RUN <= len(keys) and keys[at + _MIN_RUN - 1].startswith(name + part):
+                folder = next((each for each in _FOLDERS_IN_TAKEN if keys[at].startswith(name + each)), part)
+                following = bisect_left(keys, name + folder[:-1] + b"0", at)  # "0" follows "/"
+                is_whole = start <= name + IN_QUEUES and (end is None or name + b"//" <= end)
+                last = following - 1  # `update` gets the last key, and does what is needed once for the queue
+                if is_whole and self._remove_run(name, folder, keys[at:last], records[at:last]):
+                    at = last
+            for position in range(at, following):
+                yield keys[position], records[position]
+            at = following
+
+    def _remove_run(self, name: bytes, folder: bytes, keys: list[bytes], records: list[bytes]) -> bool:
+        """Remove keys of one folder of a queue that is being deleted. Returns False, and does nothing, if one of them
+        may have a further meaning: because of its lease, or because its id contains another folder."""
+        count = len(keys)
+        joined = b"".join(keys)
+        if joined.count(IN_QUEUES) != count * (name + folder).count(IN_QUEUES):
+            return False
+        if 0x80 in [record[FLAGS_AT] for record in records]:
+            return False
+        id_bytes = len(joined) - count * len(name + folder)
+        if folder == FAILED:
+            self.queues[name].failed -= count
+        elif folder == JOBS:
+            queue = self.queues[name]
+            large = sum(map(_size_if_large, records)) if queue.large_bytes else 0
+            self.large_bytes -= large
+            self.largest = self.largest if self.large_bytes else 0
+            self.heap_bytes -= count * _HEAP_ITEM_BYTES + id_bytes
+            times = JobTimes(created_ms=queue.times.created_ms, will_last=queue.times.will_last)
+            rest = QueueIndex(queue.jobs - count, queue.failed, large_bytes=queue.large_bytes - large, times=times)
+            self.queues.add(name, rest)
+        else:  # the jobs sort before `.taken`, so they are gone
+            self.taken_keys -= count
+            self.taken_bytes -= len(joined) + sum(map(len, records))
+            if folder == PRIORITY:
+                self._priority_keys -= count
+            elif folder.startswith(CONTROL) and self._dormant is not None:
+                self._dormant.difference_update(keys)
+            elif folder.startswith(CONTROL):
+                self._control_keys -= count
+                self.heap_bytes -= count * _ORDER_ITEM_BYTES + 2 * id_bytes if folder == ORDER else 0
+        return True
 
     def _note_orphan(self, name: bytes, part: bytes, id: bytes, job: bytes) -> None:
         if self.order_of(name + (ORDER if part == JOBS else FAILED_ORDER) + id, job) is not None:

@@ -95,7 +95,7 @@ class _Transaction:
             elif isinstance(step, rpc.DeleteRangeRequest):
                 deleted = op_response.response_delete_range
                 self.reader = self.reader or RangeReader()
-                delete_keys(self.writable, step, self.revision, deleted, self.reader)
+                delete_keys(self.writable, step, self.revision, deleted, self.reader, self.puts)
                 self.has_written = self.has_written or deleted.deleted > 0
                 deleted.header.revision = self._header_revision()
             else:

@@ -1,14 +1,17 @@
 """Writes and deletes keys as etcd's API defines it. The caller increases the store's revision."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from typing import Final
 
 from raftkv.common.protocol import errors
-from raftkv.core.state.etcd.ranges import key_value, keys_in
+from raftkv.core.state.etcd.ranges import NO_END, key_value, keys_in
 from raftkv.core.state.etcd.responses import RangeReader
 from raftkv.core.state.pauses import in_pieces
 from raftkv.core.state.record import lease_of, value_of
 from raftkv.core.state.store import Store
 from raftkv.wire.etcd import rpc_pb2 as rpc
+
+_FEW_KEYS: Final = 20
 
 
 def check_puts(store: Store, requests: list[rpc.PutRequest], reserve: int = 0) -> None:
@@ -54,10 +57,20 @@ def put_key(store: Store, request: rpc.PutRequest, revision: int, response: rpc.
 
 
 def delete_keys(
-    store: Store, request: rpc.DeleteRangeRequest, revision: int, response: rpc.DeleteRangeResponse, reader: RangeReader
+    store: Store,
+    request: rpc.DeleteRangeRequest,
+    revision: int,
+    response: rpc.DeleteRangeResponse,
+    reader: RangeReader,
+    puts: Sequence[rpc.PutRequest] = (),
 ) -> None:
-    keys = keys_in(store, request.key, request.range_end)
-    records = store.delete_all(keys, revision, is_range=bool(request.range_end))
+    """`puts` are those of the same transaction."""
+    start, end = request.key, request.range_end
+    keys = keys_in(store, start, end)
+    emptied = None
+    if len(keys) > _FEW_KEYS and not any(start <= put.key and (end == NO_END or put.key < end) for put in puts):
+        emptied = start, None if end == NO_END else end
+    records = store.delete_all(keys, revision, is_range=bool(end), emptied=emptied)
     response.deleted = len(keys)
     store.activity.deletes += 1
     reader.add_deleted(_pairs(store, keys, records) if request.prev_kv and store.needs_responses else None, response)

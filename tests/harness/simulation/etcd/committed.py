@@ -74,10 +74,15 @@ class CommittedChanges(StateMachine):
         self._compare()
 
     def delete_all(
-        self, keys: list[bytes], revision: int, is_range: bool = False, by_quota: bool = False
+        self,
+        keys: list[bytes],
+        revision: int,
+        is_range: bool = False,
+        by_quota: bool = False,
+        emptied: tuple[bytes, bytes | None] | None = None,
     ) -> list[bytes]:
         self.evicting = {each.prefix: each.max_bytes for each in self.quotas.all if each.evicts and by_quota}
-        return super().delete_all(keys, revision, is_range, by_quota)
+        return super().delete_all(keys, revision, is_range, by_quota, emptied)
 
     def put(self, key: bytes, value: bytes, lease: int, revision: int, step: int = 1, ttl: int = 0) -> None:
         if HOLDERS in key and revision == self.revision == len(self.states) + 1:
