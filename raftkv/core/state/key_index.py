@@ -35,6 +35,7 @@ _MAX_SEARCHES: Final = 32
 """This many searches of the changed keys take about as long as inserting them all, which the next lookup then does.
 One transaction may have thousands of ranges."""
 _SAMPLED_KEYS: Final = 10_000
+_ROUGHLY_SAMPLED_KEYS: Final = 200
 
 
 def sort_keys(keys: list[bytes]) -> Generator[None, None, list[list[bytes]]]:
@@ -161,7 +162,7 @@ class UnsortedKeys(SortedKeys):
 
 class KeyIndex(SortedKeys):
     """The store's own index, which follows its writes. Only the thread that holds the replica's lock may use it,
-    except for `estimator`."""
+    except for `estimator` and `rough_count`."""
 
     __slots__ = (
         "_find",
@@ -234,6 +235,16 @@ class KeyIndex(SortedKeys):
             return max(listed.count(start, end) + step * (gained.count(start, end) - lost.count(start, end)), 0)
 
         return count
+
+    def rough_count(self, start: bytes, end: bytes | None) -> int:
+        """Estimate how many keys a lookup of this range visits. This needs no lock either, and is much faster than
+        `estimator`, but it counts deleted keys as long as they are in `changed`."""
+        step = len(self.changed) // _ROUGHLY_SAMPLED_KEYS + 1
+        changed = step * len(_within(self.changed[::step], start, end))
+        try:
+            return changed + max(SortedKeys.count(self, start, end), 0)
+        except IndexError:  # another thread is removing chunks
+            return changed + _CHUNK_KEYS
 
     def begin_copy(self) -> int:
         """Call this before the store's keys are copied for `replace`. The copy need not be atomic: it may be wrong

@@ -68,6 +68,11 @@ TOO_MANY_READS: Final = RpcError(
     StatusCode.RESOURCE_EXHAUSTED,
     "too many large reads wait, or their responses are not read (MAX_UNSENT_BYTES): try again later",
 )
+TOO_MANY_COSTLY_WRITES: Final = RpcError(
+    StatusCode.RESOURCE_EXHAUSTED,
+    "too many writes wait that compare or delete large ranges: try again later",
+    had_no_effect=True,
+)
 TOO_MANY_KEYS: Final = RpcError(
     StatusCode.RESOURCE_EXHAUSTED,
     "the ranges of the transaction have too many keys: read in pages (limit), or with RangeStream",

@@ -23,6 +23,7 @@ from raftkv.server.services.admission.budgets import ResponseBudget
 from raftkv.server.services.admission.lease_limit import LeaseLimit
 from raftkv.server.services.admission.limits import ServiceLimits
 from raftkv.server.services.admission.states import ServingState, State
+from raftkv.server.services.admission.turns import Turns
 from raftkv.server.services.auth.callers import Callers
 from raftkv.server.services.auth.strangers import Strangers
 from raftkv.server.services.auth.token_exchange import TokenExchange
@@ -46,6 +47,7 @@ from raftkv.server.services.observation.holders import Holders
 from raftkv.server.services.observation.schedules import Schedules
 from raftkv.server.services.observation.traffic import Traffic
 from raftkv.server.services.parts import Part
+from raftkv.server.services.requests.costly_calls import CostlyCalls
 from raftkv.server.services.requests.forwarding import METHOD, LeaderLink
 from raftkv.server.services.requests.leader_only import LeaderOnly
 from raftkv.server.services.requests.proposer import Proposer
@@ -140,9 +142,11 @@ class Server:
             election_timeout,
             pending_handshakes,
         )
+        turns = Turns(run_in_background)
         self.leader_only = LeaderOnly(
-            self.proposer, limits, budget, self.sorter, self.leases, self.kv.deletions.applied_batch
+            self.proposer, limits, budget, self.sorter, self.leases, self.kv.deletions.applied_batch, turns
         )
+        self.costly_calls = CostlyCalls(host, turns, self.leader_only.budget, limits.max_txn_ops)
         self.locks = Locks(
             self.kv, self.callers, self.leases, self.watches, partial(is_corrupt, machine), limits.max_name_bytes
         )
@@ -179,6 +183,7 @@ class Server:
             # The proposer times out its calls before the link ticks, so that the link does not send them again.
             Part(self.proposer.tick, lambda: self.proposer.has_work),
             Part(self.kv.ranges.tick, lambda: self.kv.ranges.has_work),
+            Part(self.costly_calls.tick, lambda: bool(self.costly_calls.waiting)),
             Part(self.kv.deletions.tick, stop=self.kv.deletions.end_period),
             Part(self.traffic.tick, stop=self.traffic.log.end_period),
             Part(self.locks.tick, lambda: bool(self.locks.retries)),
@@ -303,6 +308,7 @@ class Server:
     def _fail_all(self, failure: RpcError) -> None:
         self.locks.fail_all(failure)
         self.kv.ranges.fail_waiting(failure)
+        self.costly_calls.fail_waiting(failure)
         self.proposer.fail_all(failure)
 
     # ---- for the parts -----------------------------------------------------------------------------------------------

@@ -8,7 +8,7 @@ from raftkv.common.rpc.call import AnyCall, at_end, fail_call
 from raftkv.common.rpc.errors import RpcError
 from raftkv.core.state.etcd.responses import LargeResponse
 from raftkv.server.api.authenticator import Authenticator, refusal_of
-from raftkv.server.api.call_meter import CallMeter
+from raftkv.server.api.call_meter import CallMeter, origin_of
 from raftkv.server.api.etcd.large_responses import LargeResponseSender, stream_message
 from raftkv.server.services.auth.authorize import Authorization, serve_authorized
 from raftkv.server.services.auth.callers import Caller
@@ -26,6 +26,7 @@ MemberList needs one."""
 LONG: Final = ("/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign")
 """Calls of these methods may wait for other clients for ever. They have a limit of their own: otherwise they could use
 up the limit of concurrent calls, and an Unlock would have to wait for them."""
+_MAY_BE_COSTLY: Final = ("/etcdserverpb.KV/Txn", "/etcdserverpb.KV/DeleteRange", "/etcdserverpb.Lease/LeaseRevoke")
 
 
 class UnaryMethod:
@@ -45,6 +46,7 @@ class UnaryMethod:
         self._authenticator = authenticator
         self._is_open = path in _OPEN
         self._is_long = path in LONG
+        self._costly_calls = server.costly_calls if path in _MAY_BE_COSTLY else None
 
     def respond(self, request: Any, call: AnyCall) -> None:
         meter = CallMeter(self._traffic, call, self._kind, request)
@@ -97,6 +99,9 @@ class UnaryMethod:
         serve_authorized(partial(self._begin, call), request, authorization, respond)
 
     def _begin(self, call: AnyCall, request: Any, caller: Caller, respond: Respond) -> None:
-        pending = serve(self._method, request, caller, respond)
+        method = self._method
+        if self._costly_calls is not None:
+            method = partial(self._costly_calls.serve, method, partial(origin_of, call, caller.name), call.account)
+        pending = serve(method, request, caller, respond)
         if isinstance(pending, Pending):
             at_end(call, pending.give_up)

@@ -25,8 +25,10 @@ from raftkv.core.state.record import lease_of, pack_head
 from raftkv.core.state.sorting import Sorter
 from raftkv.core.state.store import Found
 from raftkv.server.services.admission.budgets import RequestBudget, ResponseBudget
+from raftkv.server.services.admission.costs import cost_of_batch
 from raftkv.server.services.admission.lease_limit import GRANT_NOTHING, UNCOUNTED_BYTES, LeaseLimit
 from raftkv.server.services.admission.limits import ServiceLimits
+from raftkv.server.services.admission.turns import Turn, Turns
 from raftkv.server.services.auth.authorize import Authorization
 from raftkv.server.services.auth.callers import Caller
 from raftkv.server.services.auth.permissions import ReadKeys, permissions_of_operation
@@ -94,7 +96,9 @@ class LeaderOnly:
         sorter: Sorter,
         leases: Leases,
         log_deletions: Callable[[Caller, bytes, Sequence[Result]], None],
+        turns: Turns,
     ) -> None:
+        self.turns = turns
         self._proposer = proposer
         self._host = proposer.host
         self._limits = limits
@@ -154,7 +158,16 @@ class LeaderOnly:
         waiter = _LeaderOnlyWaiter(self, requester, id, len(logged), finish, is_write=True, taken=taken)
         if self.budget.used > UNCOUNTED_BYTES and codes.translate(None, GRANT_NOTHING):
             waiter.end_grants = self._leases.limit.count_pending(batch)
-        self._proposer.propose(proposal_of(logged, revision), waiter, taken > 0, order.stream)
+        proposal = proposal_of(logged, revision)
+        # A forwarded write has had its turn at the follower (costly_calls.py).
+        may_cost = _REQUEST in codes and not is_forwarded and self._host.is_leader
+        cost = cost_of_batch(self._host.state, batch) if may_cost else 0
+        if cost or order.stream in self.turns.waiting:
+            propose = partial(self._proposer.propose, proposal, waiter, taken > 0, order.stream)
+            waiter.turn = Turn(order.stream or requester.account.host, cost, propose)
+            self.turns.submit(waiter.turn)
+        else:
+            self._proposer.propose(proposal, waiter, taken > 0, order.stream)
 
     def write_text(
         self, requester: Requester, operation: Operation, text: str, respond: Callable[[bytes, Sequence[Result]], None]
@@ -307,6 +320,8 @@ class _LeaderOnlyWaiter:
         self._taken = taken
         self.end_grants: Callable[[], None] | None = None
         """Set if the write's grants of leases count as pending."""
+        self.turn: Turn | None = None
+        """Set if the write is expensive, or has followed one that was waiting."""
 
     def is_waiting(self) -> bool:
         return self._requester.is_waiting()
@@ -328,6 +343,9 @@ class _LeaderOnlyWaiter:
                 requester.fail(self._id, error, self._is_write)
         else:
             requester.fail(self._id, NOT_STORABLE if isinstance(outcome, Refused) else outcome, self._is_write)
+        if self.turn is not None:  # after `fail`, which keeps the stream's later writes from being applied
+            turn, self.turn = self.turn, None
+            service.turns.end(turn)
         if self._taken:
             service.response_budget.release(self._taken, requester.account)
             service.large_takes.add(-self._taken)

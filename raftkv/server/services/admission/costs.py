@@ -1,0 +1,76 @@
+"""Estimates how many keys a write visits on every member, by comparing, reading or deleting them.
+
+Safe from any thread. An estimate only decides when a write is proposed (turns.py), so it need not be exact.
+"""
+
+from contextlib import suppress
+from typing import Final
+
+from google.protobuf.message import DecodeError, Message
+
+from raftkv.common.protocol.operations import Code, decode_fields
+from raftkv.common.protocol.requests import MESSAGES, RequestKind
+from raftkv.core.state.etcd.ranges import NO_END
+from raftkv.core.state.store import Store
+from raftkv.server.services.admission.turns import WAVE_VISITS
+from raftkv.wire.etcd import rpc_pb2 as rpc
+
+CHEAP_VISITS: Final = 100
+"""A request that visits at most so many keys has no cost, and never waits for other clients."""
+_MAX_RANGES: Final = 200
+"""With more ranges than this, a write counts as a whole wave: estimating them all would itself take long."""
+_REQUEST: Final = int(Code.REQUEST)
+_TYPES: Final = {
+    bytes([kind]): MESSAGES[kind][0] for kind in (RequestKind.TXN, RequestKind.DELETE_RANGE, RequestKind.LEASE_REVOKE)
+}
+
+type _Ranged = rpc.Compare | rpc.RangeRequest | rpc.DeleteRangeRequest
+
+
+def cost_of_batch(store: Store, batch: bytes) -> int:
+    """Return the cost of a valid batch."""
+    requests: list[Message] = []
+    for code, kind, message, _, _ in decode_fields(batch)[3]:
+        if code == _REQUEST and kind in _TYPES:
+            with suppress(DecodeError):  # the state machine can't decode it either
+                requests.append(_TYPES[kind].FromString(message))
+    return cost_of(store, requests)
+
+
+def cost_of(store: Store, requests: list[Message]) -> int:
+    """Return the number of keys that these requests of etcd's API may visit, or 0 if they are cheap."""
+    visits = 0
+    ranges: list[_Ranged] = []
+    for request in requests:
+        if isinstance(request, rpc.TxnRequest):
+            _add_ranges(request, ranges)
+        elif isinstance(request, rpc.DeleteRangeRequest) and request.range_end:
+            ranges.append(request)
+        elif isinstance(request, rpc.LeaseRevokeRequest) and (lease := store.leases.get(request.ID)) is not None:
+            visits += len(lease.keys)
+    if len(ranges) > _MAX_RANGES:
+        return WAVE_VISITS
+    for each in ranges:
+        visits += store.index.rough_count(each.key, None if each.range_end == NO_END else each.range_end)
+    return visits if visits > CHEAP_VISITS else 0
+
+
+def _add_ranges(request: rpc.TxnRequest, ranges: list[_Ranged]) -> None:
+    """Add the ranges of the comparisons and of both branches, including those of nested transactions."""
+    ranges += [compare for compare in request.compare if compare.range_end]
+    for op in (*request.success, *request.failure):
+        kind = op.WhichOneof("request")
+        if kind == "request_txn":
+            _add_ranges(op.request_txn, ranges)
+        elif kind == "request_delete_range" and op.request_delete_range.range_end:
+            ranges.append(op.request_delete_range)
+        elif kind == "request_range" and op.request_range.range_end and _visits_all(op.request_range):
+            ranges.append(op.request_range)
+
+
+def _visits_all(read: rpc.RangeRequest) -> bool:
+    """Whether a read may visit all keys of its range. A lock looks up its oldest ticket in an order that is cached."""
+    if read.limit == 1 and read.sort_target == rpc.RangeRequest.CREATE:
+        return False
+    is_filtered = read.min_mod_revision or read.max_mod_revision or read.min_create_revision or read.max_create_revision
+    return bool(is_filtered or read.sort_target or not (read.count_only or 0 < read.limit <= CHEAP_VISITS))
