@@ -64,6 +64,24 @@ def admit(store: LimitedStore, puts: list[tuple[bytes, int]], level: int) -> boo
     return False
 
 
+def result_fits(store: LimitedStore, key: bytes, value_bytes: int) -> bool:
+    """Whether a job's kept result stays within `reserve_for_results` of the store and of its quota.
+
+    Results are keys in `.taken`, whose size `_reserve` adds. They must not use that addition themselves: it keeps the
+    reserve free for the writes of handlers, which would otherwise wait for space until the results expire.
+    """
+    size = len(key) + value_bytes + KEY_OVERHEAD_BYTES
+    quota = store.quotas.of(key)
+    if (
+        quota is not None
+        and not quota.uncounted_parts
+        and quota.kept_bytes + size > quota.max_bytes + reserve_for_results(quota.max_bytes)
+    ):
+        return False
+    limit = store.max_state_bytes
+    return not limit or store.state_bytes - store.quotas.excess() + size <= limit + reserve_for_results(limit)
+
+
 def surely_fit(store: LimitedStore, sets: list[Fields]) -> bool:
     """A quick test for a batch of SETs. If it holds, `admit` would admit each of them."""
     size = len(sets) * (KEY_OVERHEAD_BYTES + DEADLINE_BYTES)

@@ -6,6 +6,7 @@ from raftkv.common.protocol.operations import DONE, Code, Status
 from raftkv.common.protocol.queue_keys import JOBS, RESULT
 from raftkv.common.protocol.versions import RESULTS_VERSION
 from raftkv.core.raft.types import EntryKind
+from raftkv.core.state.quotas.admission import reserve_for_results
 from raftkv.core.state.term_settings import encode_version
 from tests.support.workers import NAME, Workplace
 
@@ -107,3 +108,17 @@ def test_results_use_the_reserve_but_leave_some_of_it_and_never_keep_a_job(limit
     assert len(results[0]) > 30_000
     assert results[-1] == b"done 1 full"
     assert machine.fits(NAME + b"/written by a handler", 50_000, reserve=1)
+
+
+@pytest.mark.parametrize("limit", ["store", "quota"])
+def test_results_stay_within_the_reserve_so_that_handlers_can_drain_a_backlog(limit):
+    machine = Workplace(RESULTS_VERSION, max_state_bytes=300_000 if limit == "store" else 0)
+    if limit == "quota":
+        machine.do(Code.SET_QUOTA, name=NAME + b"/", max_bytes=300_000)
+    jobs = machine.put_jobs(*(b"%d" % number for number in range(2000))).count(Status.DONE)
+    assert 1500 < jobs < 2000
+    for _ in range(jobs):
+        assert finish(machine, b"value " + bytes(5000)) == DONE
+        assert machine.fits(NAME + b"/written by a handler", 1000, reserve=1)
+    values = [value for key in machine.all_keys() if len(value := machine.get(key)) > 5000]
+    assert 200_000 < sum(map(len, values)) <= reserve_for_results(300_000)
