@@ -28,7 +28,7 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.etcd.kv_pb2 import KeyValue
 
 _MAX_NAME_BYTES: Final = 200
-_SUFFIXES: Final = re.compile(rb"(~[0-9]+)+")
+_SUFFIXES: Final = re.compile(rb"(~[0-9]{1,19})+")
 """What `with_revision` may have added to an id."""
 
 
@@ -76,11 +76,28 @@ async def _find_failed(store: RemoteStore, key: bytes, taken_at: int, deadline: 
     """Find the key to which the cluster has moved a failed job, since the cluster does not report it. It is `key`, or
     `key` with a suffix if the id was in use."""
     request = rpc.RangeRequest(key=key, keys_only=True, min_create_revision=taken_at)
-    found = [*(await store.range(request, deadline)).kvs]
-    if not found:
-        request.key, request.range_end = prefix_range(key + b"~")
-        found = [each for each in (await store.range(request, deadline)).kvs if _SUFFIXES.fullmatch(each.key, len(key))]
+    found = [*(await store.range(request, deadline)).kvs] or await _with_suffixes(store, key, taken_at, deadline)
     return min(found, key=lambda each: each.create_revision, default=None)
+
+
+async def find_last_failed(store: RemoteStore, key: bytes, deadline: float | None) -> KeyValue | None:
+    """Find the job that has failed last among those whose id belongs to `key`. The later ones have suffixes."""
+    for first in (await store.range(rpc.RangeRequest(key=key, keys_only=True), deadline)).kvs:
+        later = [
+            each
+            for each in await _with_suffixes(store, key, first.create_revision, deadline)
+            # A suffix is the revision of the job's put. Any other number is part of an id that a program has chosen.
+            if first.create_revision <= int(each.key.rpartition(b"~")[2]) < each.create_revision
+        ]
+        return max([first, *later], key=lambda each: each.create_revision)
+    return None
+
+
+async def _with_suffixes(store: RemoteStore, key: bytes, since: int, deadline: float | None) -> list[KeyValue]:
+    """Return the failed jobs whose keys are `key` with a suffix, and were created at this revision or later."""
+    start, end = prefix_range(key + b"~")
+    request = rpc.RangeRequest(key=start, range_end=end, keys_only=True, min_create_revision=since)
+    return [each for each in (await store.range(request, deadline)).kvs if _SUFFIXES.fullmatch(each.key, len(key))]
 
 
 async def read_record(store: RemoteStore, name: bytes, id: bytes, deadline: float | None = None) -> JobFailure | None:

@@ -4,11 +4,11 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final, Literal
 
-from raftkv.client.coordination.queues.failure_records import JobFailure, read_record
+from raftkv.client.coordination.queues.failure_records import JobFailure, find_last_failed, read_record
 from raftkv.client.store import RemoteStore
 from raftkv.common.protocol.client_identity import show_process
 from raftkv.common.protocol.job_results import ERROR, FULL, VALUE, KeptResult, decode_result
-from raftkv.common.protocol.queue_keys import RESULT
+from raftkv.common.protocol.queue_keys import FAILED, RESULT
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 from raftkv.wire.raft_pb2 import JobsRequest, JobsResponse
 
@@ -26,6 +26,7 @@ class JobStatus:
     """The state of one job."""
 
     id: str
+    """For a failed job, its id in `Queue.failed`, which has a suffix if an earlier job with this id has failed too."""
     state: State
     """`"waiting"`, `"delayed"`, `"running"`, `"done"` or `"failed"`. A job is `"done"` only if its worker's queue has
     `keep`, and only for that time."""
@@ -46,20 +47,33 @@ class JobStatus:
     """Why the result was not kept, for example because it was too large. The job is done nevertheless."""
 
 
-async def read_job(store: RemoteStore, name: bytes, id: bytes, deadline: float | None = None) -> JobStatus | None:
-    """Describe the latest job with this id. Its `result` is not decoded."""
+async def read_job(
+    store: RemoteStore, name: bytes, id: bytes, deadline: float | None = None, since: int = 0
+) -> JobStatus | None:
+    """Describe the latest job with this id, but none that has failed before the revision `since`. Its `result` is not
+    decoded."""
     if not id:
         return None
-    status = next(map(_status_of, await store.jobs(JobsRequest(name=name, id=id), deadline)), None)
+    status = await _read_status(store, name, id, deadline)
     if status is not None and status.state != "failed":
         return status
     # A result is newer than any failed job with its id: setting a job aside deletes the earlier result.
     for stored in (await store.range(RangeRequest(key=name + RESULT + id), deadline)).kvs:
         if kept := decode_result(stored.value):
             return _status_of_done(id, kept)
+    if status is not None and (last := await find_last_failed(store, name + FAILED + id, deadline)):
+        if last.create_revision < since:
+            return None
+        if last.key != name + FAILED + id:
+            id = last.key.removeprefix(name + FAILED)
+            status = await _read_status(store, name, id, deadline)
     if status is not None and (failure := await read_record(store, name, id, deadline)):
         return replace(status, attempts=failure.attempts, failure=failure)
     return status
+
+
+async def _read_status(store: RemoteStore, name: bytes, id: bytes, deadline: float | None) -> JobStatus | None:
+    return next(map(_status_of, await store.jobs(JobsRequest(name=name, id=id), deadline)), None)
 
 
 async def list_jobs(store: RemoteStore, name: bytes, limit: int) -> list[JobStatus]:

@@ -29,12 +29,14 @@ class JobWait:
         self._id = id
         self._seconds = seconds
         self._until = NEVER if seconds < 0 else monotonic() + seconds
+        self._pending_at = 0
+        """A revision at which the job was in the queue. A job with its id that has failed earlier is another one."""
 
     async def run(self) -> JobStatus | None:
         status = await self._read()
         if not _is_pending(status):
             return status
-        feed = self._watch(JOBS)
+        feed = self._watch(JOBS + self._id)
         try:
             while _is_pending(status):
                 await self._await_deletion(feed)
@@ -45,16 +47,20 @@ class JobWait:
             return await self._with_record(status)
         return status
 
-    def _watch(self, part: bytes) -> Feed:
-        """Watch a key with its state. Such a watch misses no deletion, even after a compaction or a restore."""
-        feed = feed_opener(self._store, (self._name + part + self._id, b""), None, previous=False, state=True)()
+    def _watch(self, suffix: bytes) -> Feed:
+        """Watch a key of the queue with its state. This misses no deletion, even after a compaction or a restore."""
+        feed = feed_opener(self._store, (self._name + suffix, b""), None, previous=False, state=True)()
         feed.outlasts_outage = True
         return feed
 
     async def _await_deletion(self, feed: Feed) -> None:
         """Return when the job's key has been deleted, or is missing from the state."""
         while await feed.wait(self._left()):
-            kinds = [feed.pop().kind for _ in range(len(feed.events))]
+            events = [feed.pop() for _ in range(len(feed.events))]
+            for event in events:
+                if event.kind != "delete":  # after a reset, the cluster may have been restored to an earlier revision
+                    self._pending_at = event.revision if event.kind == "put" else 0
+            kinds = [event.kind for event in events]
             if "delete" in kinds or kinds[-1] == "reset":
                 return
         raise self._timeout()
@@ -62,7 +68,7 @@ class JobWait:
     async def _with_record(self, status: JobStatus) -> JobStatus:
         """Return the status of a job that has just failed, with its record if that arrives soon."""
         until = min(self._until, monotonic() + _RECORD_S + 6 * self._store.cluster.search.distance_s)
-        feed = self._watch(FAILURE_RECORDS)
+        feed = self._watch(FAILURE_RECORDS + status.id.encode(errors="surrogateescape"))
         try:
             while await feed.wait(max(until - monotonic(), 0)):
                 if feed.pop().kind == "put" and (later := await self._read()) and later.failure:
@@ -79,7 +85,7 @@ class JobWait:
         while True:
             deadline = monotonic() + min(store.timeout, max(self._left(), _READ_S))
             try:
-                status = await read_job(store, self._name, self._id, deadline)
+                status = await read_job(store, self._name, self._id, deadline, self._pending_at)
             except Error as error:
                 if not self._left() and store.outage.is_transient(error):
                     raise self._timeout() from error

@@ -10,6 +10,7 @@ import pytest
 
 from raftkv import Absent, AsyncClient, Client, Error, JobStatus, Put, WrongType, WrongValue
 from raftkv.client.store import RemoteStore
+from raftkv.client.watches.feed import Feed
 from tests.modules.client.coordination.queues.test_exactly_once import work_once
 from tests.modules.client.coordination.queues.test_waiting_for_space import fill
 from tests.support.long_tests import slow_test
@@ -178,6 +179,39 @@ def test_result_hides_an_earlier_failure_of_its_id(queue):
     queue.put(2, id="a")
     queue.take().ack()
     assert queue.job("a").state == "done"
+
+
+def test_id_that_has_failed_twice_shows_the_later_failure(queue):
+    for id in "a", "a~1":
+        queue.put(1, id=id)
+        queue.take().fail(f"first of {id}")
+    assert queue.job("a").failure.message == "first of a"
+    queue.put(2, id="a", ordering_key="anna")
+    queue.take().fail("second")
+    for status in queue.job("a"), queue.wait("a"):
+        assert (status.failure.message, status.ordering_key, queue.failed[status.id]) == ("second", "anna", 2)
+
+
+@pytest.mark.parametrize("ending", ["acknowledged", "cancelled"])
+def test_wait_does_not_take_an_earlier_failure_for_the_end_of_its_job(client, name, begin_wait, monkeypatch, ending):
+    def note_event(feed):
+        events.append(pop(feed))
+        return events[-1]
+
+    events = []
+    pop = Feed.pop
+    monkeypatch.setattr(Feed, "pop", note_event)
+    queue = client.queue(name)
+    queue.put(1, id="a")
+    queue.take().fail("first")
+    queue.put(2, id="a")
+    waiting = begin_wait(queue, "a")
+    wait_until(lambda: any(event.kind == "put" for event in events), "the wait watches the job")
+    if ending == "acknowledged":
+        queue.take().ack()
+    else:
+        queue.cancel("a")
+    assert waiting.result() is None
 
 
 def test_wait_reads_again_only_when_the_job_has_ended(queue, begin_wait, reads):
