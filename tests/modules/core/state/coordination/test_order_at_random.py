@@ -111,7 +111,7 @@ class World:
             return
         job, lease, revision = self.workers.pop(self.draw.randrange(len(self.workers)))
         hold = NAME + TAKEN + job.id
-        acking = AckJob(SimpleNamespace(key_under=lambda part: NAME + part + job.id))
+        acking = AckJob(SimpleNamespace(key_under=lambda part: NAME + part + job.id), keep=0)
         is_held = [rpc.Compare(key=hold, target=rpc.Compare.CREATE, create_revision=revision)]
         is_held.append(rpc.Compare(key=hold, target=rpc.Compare.LEASE, lease=lease))
         assert self.transact([Put(b"effects/" + job.id, ""), acking], is_held) == (job.lease == lease)
