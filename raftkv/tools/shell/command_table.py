@@ -780,6 +780,11 @@ _OPTIONS_OF_SET: Final = re.compile(r"\s((?i:EX|PX|EXAT|PXAT)\s+[0-9]+|KEEPTTL|N
 _NO_OPTIONS: Final = "SET has no options, but PUT has --ttl SECONDS"
 
 
+def _has_uuid(request: ParsedCommand) -> bool:
+    """Whether an id after the queue's name has the form of Celery's task ids."""
+    return any(re.fullmatch(rb"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", word) for word in request.words[1:])
+
+
 def note(line: str, request: ParsedCommand, value: Value) -> str:
     """Return an explanation if a user may not expect the response to this line. Nearly always it is empty."""
     name = request.command.name
@@ -810,6 +815,8 @@ def note(line: str, request: ParsedCommand, value: Value) -> str:
         return "--all was read as an id: to empty a queue, use the library's Queue.clear, or `celery purge`"
     if name == "RELEASE" and not value and len(request.words) == 1:
         return f"{shown(first)} was read as a lock: to release a job, give its id after the queue's name"
+    if name in ("JOB", "CANCEL", "RETRY", "DISCARD") and not value and _has_uuid(request):
+        return "found no such job; if that is a Celery task's id, FAILED or QUEUES name shows the id of its job"
     if name == "CANCEL" and not value and not request.options:
         return "no job with this id is waiting: CANCEL --force also stops one that a worker holds"
     if name == "RETRY" and not value:

@@ -12,6 +12,7 @@ __lazy_modules__ = [
     "raftkv.client.keys.entries",
     "raftkv.client.keys.space",
     "raftkv.client.watches.feed",
+    "raftkv.common.protocol.json_fields",
     "raftkv.common.protocol.schedule_records",
     "raftkv.server.web.moment",
     "raftkv.tools.doctor.applications",
@@ -47,6 +48,7 @@ from raftkv.client.keys.entries import Entry
 from raftkv.client.keys.space import Quota, Usage
 from raftkv.client.watches.feed import Event
 from raftkv.common.protocol.founding import AWAITS_INIT, AWAITS_USERS, describe_missing_founders
+from raftkv.common.protocol.json_fields import MAX_EXCEPTION_MESSAGE_BYTES, mark_cut
 from raftkv.common.protocol.schedule_records import BEAT, EVERY, OVERDUE, UNKNOWN
 from raftkv.common.system.control_characters import CONTROL
 from raftkv.common.system.packages import falls_back
@@ -467,14 +469,23 @@ def _named(row: HeldLock | QueueRow | Quota) -> bytes:
     return _words(row[0]).removesuffix(b"\n") + text.encode() + b"\n"
 
 
+def show_cause(failure: JobFailure) -> str:
+    """Return the exception or the reason with which a job has failed."""
+    message = mark_cut(failure.message, MAX_EXCEPTION_MESSAGE_BYTES)
+    return ": ".join(filter(None, (failure.exception, message))) or "the handler has released it"
+
+
 def _job_line(job: JobStatus) -> bytes:
-    text = f" {job.state} attempts {job.attempts}"
+    text = f" {job.state}"
+    if job.state != "failed" or job.failure is not None:  # only the record of a failure has its attempts
+        text += f" attempts {job.attempts}"
     text += "" if job.holder is None else f", held by {job.holder or 'an unknown process'}"
     text += "" if job.due is None else f", due at {show_time(job.due)}"
     text += "" if job.ordering_key is None else f", ordering key {job.ordering_key}"
     text += ", behind an earlier job" * job.is_blocked
     text += "" if job.result is None else f", result {to_text(job.result)}"
     text += "" if job.result_error is None else f", no result: {job.result_error}"
+    text += "" if job.failure is None else f", reason: {show_cause(job.failure)}"
     return _words(to_bytes(job.id)).removesuffix(b"\n") + to_bytes(printable(to_bytes(text))) + b"\n"
 
 

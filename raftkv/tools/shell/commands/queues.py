@@ -27,7 +27,6 @@ from raftkv.client.errors import Error
 from raftkv.client.internal import partly_done, run_on_store
 from raftkv.client.keys.entries import Entry
 from raftkv.common.protocol.client_identity import show_process
-from raftkv.common.protocol.json_fields import MAX_EXCEPTION_MESSAGE_BYTES, mark_cut
 from raftkv.common.protocol.lock_keys import bounds
 from raftkv.common.protocol.queue_keys import FAILED, FAILURE_RECORDS, MAX_LISTED_JOBS, is_failed_job
 from raftkv.common.system.progress import counting
@@ -35,7 +34,7 @@ from raftkv.tools.console.streams import is_terminal
 from raftkv.tools.console.words import UsageError, printable, shown
 from raftkv.tools.doctor.applications import read_queues, show_state
 from raftkv.tools.shell.commands.interventions import cancel_by_force
-from raftkv.tools.shell.responses import FailedJobs, HeldJob, QueueRow, notify
+from raftkv.tools.shell.responses import FailedJobs, HeldJob, QueueRow, notify, show_cause
 from raftkv.wire.raft_pb2 import Hold, QueuesResponse
 
 FAILED_SHOWN: Final = 100
@@ -68,6 +67,14 @@ def _suggest_queues(client: Client, name: bytes) -> None:
         notify(f"no queue with this name has jobs, but these have: {', '.join(similar)}")
 
 
+def _suggest_if_empty[T](client: Client, name: bytes, result: T) -> T:
+    """Return a command's result. If the command has found no job, first print the names of similar queues."""
+    if not result:
+        with suppress(Error):  # a hint must not make the command fail
+            _suggest_queues(client, name)
+    return result
+
+
 def _row(queue: QueuesResponse.Queue) -> QueueRow:
     health = queue.health
     holds = [*map(_held_job, health.holds)]
@@ -96,17 +103,13 @@ def first_jobs(client: Client, name: bytes, limit: int = JOBS_SHOWN) -> list[Job
     client.queue(name)  # checks the name
     if limit > MAX_LISTED_JOBS:
         raise UsageError(f"JOBS lists at most {MAX_LISTED_JOBS} jobs")
-    jobs = run_on_store(client, list_jobs, name, limit)
-    if not jobs:
-        with suppress(Error):  # a hint must not make the command fail
-            _suggest_queues(client, name)
-    return jobs
+    return _suggest_if_empty(client, name, run_on_store(client, list_jobs, name, limit))
 
 
 def one_job(client: Client, name: bytes, id: bytes) -> JobStatus | None:
     """Run JOB. A result is shown as it is stored, since only the workers know the codec."""
     client.queue(name)  # checks the name
-    return run_on_store(client, read_job, name, id)
+    return _suggest_if_empty(client, name, run_on_store(client, read_job, name, id))
 
 
 def pause(client: Client, name: bytes) -> bool:
@@ -120,10 +123,7 @@ def pause(client: Client, name: bytes) -> bool:
 
 def resume(client: Client, name: bytes) -> bool:
     """Run RESUME. If the queue is not paused, this names similar ones, since the intended queue would stay paused."""
-    if not (was_paused := client.queue(name).resume()):
-        with suppress(Error):
-            _suggest_queues(client, name)
-    return was_paused
+    return _suggest_if_empty(client, name, client.queue(name).resume())
 
 
 def limit_queue(
@@ -168,16 +168,16 @@ def enqueue(client: Client, name: bytes, value: bytes, **options: Any) -> bytes:
 def cancel(client: Client, name: bytes, id: bytes, force: bool = False) -> bool:
     """Delete a job that no worker holds. With `force`, move any job to the failed jobs."""
     if force:
-        return cancel_by_force(client, name, id)
-    return client.queue(name).cancel(id.decode(errors="surrogateescape"))
+        is_cancelled = cancel_by_force(client, name, id)
+    else:
+        is_cancelled = client.queue(name).cancel(id.decode(errors="surrogateescape"))
+    return _suggest_if_empty(client, name, is_cancelled)
 
 
 def failed(client: Client, name: bytes, limit: int = FAILED_SHOWN) -> list[Entry]:
     """Run FAILED, and return the failed jobs. The key of each entry is the id of a job."""
-    jobs = _failed_jobs(client, name, limit)
+    jobs = _suggest_if_empty(client, name, _failed_jobs(client, name, limit))
     if not jobs:
-        with suppress(Error):  # a hint must not make the command fail
-            _suggest_queues(client, name)
         return jobs
     explained = FailedJobs(jobs)
     try:
@@ -197,10 +197,9 @@ def failed(client: Client, name: bytes, limit: int = FAILED_SHOWN) -> list[Entry
 def _reason(failure: JobFailure | None) -> str:
     if failure is None:
         return "no record of its failure: see the workers' logs"
-    message = mark_cut(failure.message, MAX_EXCEPTION_MESSAGE_BYTES)
-    exception = ": ".join(filter(None, (failure.exception, message))) or "the handler has released it"
+    cause = show_cause(failure)
     when = f"{failure.time:%Y-%m-%d %H:%M:%S} UTC"
-    return printable(f"failed at {when} in attempt {failure.attempts} on {failure.process}: {exception}".encode())
+    return printable(f"failed at {when} in attempt {failure.attempts} on {failure.process}: {cause}".encode())
 
 
 def _failed_jobs(client: Client, name: bytes, limit: int) -> list[Entry]:
@@ -222,8 +221,10 @@ def retry(client: Client, name: bytes, *given: bytes, all: bool = False) -> int:
     client.queue(name)  # checks the name
     with counting("jobs retried") as progress:
         if all:
-            return run_on_store(client, retry_all, name, progress)
-        return run_on_store(client, retry_named, name, given, progress)
+            count = run_on_store(client, retry_all, name, progress)
+        else:
+            count = run_on_store(client, retry_named, name, given, progress)
+    return _suggest_if_empty(client, name, count)
 
 
 def discard(client: Client, name: bytes, *given: bytes, all: bool = False) -> int:
@@ -231,7 +232,8 @@ def discard(client: Client, name: bytes, *given: bytes, all: bool = False) -> in
     if all == bool(given):
         raise UsageError("expected DISCARD name id ..., or DISCARD name --all")
     client.queue(name)  # checks the name
-    return run_on_store(client, discard_jobs, name, given) if given else _discard_all(client, name)
+    count = run_on_store(client, discard_jobs, name, given) if given else _discard_all(client, name)
+    return _suggest_if_empty(client, name, count)
 
 
 def _discard_all(client: Client, name: bytes) -> int:

@@ -142,6 +142,28 @@ def test_failed_suggests_a_queue_for_a_misspelt_name(run, say, client, mail, nam
     assert say(f"FAILED {name}") == ""
 
 
+@pytest.mark.parametrize("line", ["JOB mial a", "RETRY mial a", "RETRY mial --all", "DISCARD mial a", "CANCEL mial a"])
+def test_command_that_finds_no_job_suggests_a_queue(run, mail, line):
+    assert b"no queue with this name has jobs, but these have: mail" in run(*line.split()).errors
+
+
+@pytest.mark.parametrize("command", ["JOB", "CANCEL", "RETRY", "DISCARD"])
+def test_id_of_a_celery_task_gets_a_hint(run, mail, command):
+    assert b"Celery task's id" in run(command, "mail", "b8486d2c-b1c7-4236-a04c-a010dfca3612").errors
+    assert b"Celery" not in run(command, "mail", "none").errors
+
+
+def test_job_says_why_it_has_failed_and_omits_unknown_attempts(say, client):
+    queue = client.queue("q")
+    queue.put(1, id="a")
+    queue.take().fail("no such\naccount")
+    queue.put(1, id="b")
+    queue.take().release()
+    queue.cancel("b", force=True)
+    assert say("JOB q a") == "a failed attempts 1, reason: no such\\naccount\n"
+    assert say("JOB q b") == "b failed\n"
+
+
 def test_resume_suggests_a_queue_for_a_misspelt_name(run, mail):
     mail.pause()
     done = run("RESUME", "mial")
