@@ -68,7 +68,7 @@ def prefix_to_delete(prefix: str | bytes) -> bytes:
 
 
 def warn_if_pattern(prefix: str | bytes) -> None:
-    """Warn if the prefix looks like a glob pattern. Call this only if no key was found with it."""
+    """Warn if the prefix looks like a glob pattern. Call this only if it is unlikely to match any key."""
     if b"*" in as_bytes("prefix", prefix):
         _explain_prefix()
 
@@ -76,7 +76,7 @@ def warn_if_pattern(prefix: str | bytes) -> None:
 @cache
 def _explain_prefix() -> None:
     """Log the warning about patterns, but only once: a key may really contain an asterisk."""
-    text = 'raftkv: keys() and items() take a prefix, not a pattern: keys("user:") finds what "user:*" would match'
+    text = 'raftkv: this call takes a prefix, not a pattern: "user:" covers what "user:*" would match'
     logging.getLogger("raftkv.client").warning(text)
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable
 from typing import Any, overload
 
-from raftkv.client.arguments import Seconds, as_bytes, checked_name
+from raftkv.client.arguments import Seconds, as_bytes, checked_name, warn_if_pattern
 from raftkv.client.coordination.holds.leases import OnLost
 from raftkv.client.coordination.holds.waiting import Stop, checked_stop
 from raftkv.client.coordination.queues.jobs import AsyncJob, Job, Jobs, check_parts, checked_queue_name
@@ -25,12 +25,15 @@ def group_selector(names: Iterable[str | bytes] | None, prefix: str | bytes | No
     if not (checked := as_bytes("prefix", prefix)):
         raise WrongValue('the prefix of a group must not be empty: give the queues a common one, such as "jobs/"')
     check_parts("a prefix", checked.rpartition(b"/")[0], b".jobs", b".taken")
+    if checked.endswith(b"*"):  # its workers would wait for ever
+        warn_if_pattern(checked)
     return QueuesByPrefix(checked)
 
 
 def _checked_names(names: Iterable[str | bytes]) -> list[bytes]:
     if isinstance(names, str | bytes) or not isinstance(names, Iterable):
-        raise WrongType(f"names must be a list, not {type(names).__name__}")
+        advice = "for all queues whose names begin with a prefix, pass prefix="
+        raise WrongType(f"names must be a list, not {type(names).__name__}: {advice}")
     checked = [*dict.fromkeys(checked_queue_name(checked_name(name)) for name in names)]
     if not 0 < len(checked) <= MAX_GROUP:
         raise WrongValue(f"a group must have 1 to {MAX_GROUP} queues, not {len(checked)}")

@@ -165,7 +165,7 @@ class Engine[V]:
     async def settle(self, job: AsyncJob[V], failure: BaseException | None) -> None:
         """Retry a job of `next_job` that has failed, or keep it for its acknowledgement with the next request."""
         if failure is not None:
-            await self._send(job, job.retry_later(), "returns without a delay")
+            await self._send(job, job.retry_later(), "could not be scheduled for a retry")
         elif not job.is_settled:
             self.batch.finished.append(job)
         if job.attempts > 1 and job.marker is not None:

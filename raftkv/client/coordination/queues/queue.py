@@ -406,8 +406,8 @@ class Queue[V](Consumer[AsyncQueue[V], V]):
         before the call. A job has failed once it is set aside, so the wait goes on through its retries.
 
         Returns None if there is no such job, or if it ends without a trace: it is cancelled, it expires, or its
-        worker's queue has no `keep`. Raises TimeoutError after `timeout` seconds, and leaves the job as it is. The call
-        does not poll, and waits through outages.
+        worker's queue has no `keep`. Raises TimeoutError after `timeout` seconds, and leaves the job as it is. With
+        None or -1, there is no timeout. The call does not poll, and waits through outages.
         """
         return self._twin.with_decoded_result(self._portal.run(self._twin.new_wait(id, timeout).run()))
 

@@ -87,7 +87,7 @@ def test_pattern_that_finds_nothing_gets_a_hint(client, key, caplog):
     client.set(f"{key}*", "")
     assert (len(client.keys(f"{key}*")), client.keys(f"{key}:"), caplog.text) == (1, [], "")
     assert client.keys(f"{key}:*") == []
-    assert "take a prefix, not a pattern" in caplog.text
+    assert "takes a prefix, not a pattern" in caplog.text
 
 
 def test_repr_describes_each_object(client):

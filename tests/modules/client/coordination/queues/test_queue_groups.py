@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from raftkv import AsyncClient, Client, NotApplied, WrongType, WrongValue
+from raftkv.client import arguments
 from raftkv.testing import RaftCluster
 from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
@@ -106,3 +107,11 @@ def test_group_needs_a_workers_rights_for_each_queue_and_outlasts_the_leader():
             with taking.result() as job:
                 assert job.value == "job"
         assert root.keys("b/") == []
+
+
+def test_mistaken_prefix_of_a_group_gets_a_hint(client, caplog):
+    with pytest.raises(TypeError, match="pass prefix="):
+        client.queue_group("hooks/")
+    arguments._explain_prefix.cache_clear()
+    client.queue_group(prefix="hooks/*")
+    assert "takes a prefix, not a pattern" in caplog.text
