@@ -85,7 +85,6 @@ HARMLESS = {
     ),
     "core/state/store.py: Store.__init__ 60510c99": "only for statistics",
     "core/state/store.py: Store._index_if_delay 74db782e": "only the leader's proposals depend on `delays`",
-    "core/state/store.py: Store.delete_all 88c764e0": "only for statistics",
     "core/state/store.py: Store.restore_keys 82dfee07": "limits count only from LIMITS_VERSION on",
 }
 """The definitions that differ from the last release's, each with one line on why no replica can diverge, such as
