@@ -105,6 +105,7 @@ _SMALL: Final[dict[str, Call]] = {
     "Cache.set_if_exists": lambda shop: _cache(shop).set_if_exists("a", 1),
     "Cache.incr": lambda shop: (_cache(shop).set("a", 1), _cache(shop).incr("a")),
     "Cache.add, Cache.delete": lambda shop: (_cache(shop).add("b", 1), _cache(shop).delete("b")),
+    "Cache.get_or_set": lambda shop: (_cache(shop).get_or_set("b", "page"), _cache(shop).delete("b")),
     "Cache.get_many": lambda shop: _cache(shop).get_many(["a", "b"]),
     "Cache.set_many, Cache.delete_many": lambda shop: (
         _cache(shop).set_many({"b": 1, "c": 1}),

@@ -14,10 +14,6 @@ from tests.releases.test_constants import constants_of
 from tests.support.releases import LAST_RELEASE, ROOT, program_of, sources_of
 
 HARMLESS = {
-    "core/state/etcd/writes.py: delete_keys 3158c911": "only tells `delete_all` which range stays empty",
-    "core/state/etcd/writes.py: _FEW_KEYS 1c98e553": "only chooses between two ways to the same state",
-    "core/state/etcd/transactions.py: _Transaction.run dfa3f45b": "only passes its puts to `delete_keys`",
-    "core/state/store.py: Store.delete_all 0c2cca66": "skips only the orphans whose keys the same range deletes",
     "common/protocol/key_ranges.py: quoted ee87499c": "the quotas use the released code, in quoting.py",
     "common/protocol/operations.py: OPERATIONS[Code.FINISH_JOB] 0d0f4b0b": "refused before version 12",
     "common/protocol/operations.py: OPERATIONS[Code.RETURN_JOB_BY_PREFIX] e6bab93e": "refused before version 12",
@@ -68,6 +64,9 @@ HARMLESS = {
     "core/state/coordination/queues.py: settle_orders 2bcb70b8": "deletes a result only from RESULTS_VERSION on",
     "core/state/entries.py: _GROUPED 7245e879": "only the leader reads it",
     "core/state/entries.py: decode_writes dd0d9234": "guards are malformed before GUARDS_VERSION, as in the release",
+    "core/state/etcd/transactions.py: _Transaction.run dfa3f45b": "only passes its puts to `delete_keys`",
+    "core/state/etcd/writes.py: _FEW_KEYS 1c98e553": "only chooses between two ways to the same state",
+    "core/state/etcd/writes.py: delete_keys 3158c911": "only tells `delete_all` which range stays empty",
     "core/state/machine.py: StateMachine._adopt_settings dd8ac58c": "limits count only from LIMITS_VERSION on",
     "core/state/machine.py: StateMachine._apply_operations b05c05db": "guards count only from GUARDS_VERSION on",
     "core/state/machine.py: StateMachine.apply 48a0cb45": (
@@ -85,6 +84,7 @@ HARMLESS = {
     ),
     "core/state/store.py: Store.__init__ 60510c99": "only for statistics",
     "core/state/store.py: Store._index_if_delay 74db782e": "only the leader's proposals depend on `delays`",
+    "core/state/store.py: Store.delete_all 0c2cca66": "only for statistics",
     "core/state/store.py: Store.restore_keys 82dfee07": "limits count only from LIMITS_VERSION on",
 }
 """The definitions that differ from the last release's, each with one line on why no replica can diverge, such as
