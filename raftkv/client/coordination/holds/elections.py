@@ -61,7 +61,7 @@ class AsyncElection(AsyncHolding):
         self, renewer: LeaseRenewer, name: bytes, ttl: int, on_lost: OnLost | None, guard: bool = True
     ) -> None:
         super().__init__(renewer, name, on_lost)
-        self._blocks = Blocks(renewer.store) if guard else None
+        self._blocks = None if guard is False else Blocks(renewer.store)
         self._store = renewer.store
         self._ttl = ttl
 

@@ -95,7 +95,7 @@ class AsyncLock(AsyncHolding):
         guard: bool = False,
     ) -> None:
         super().__init__(renewer, name, on_lost)
-        self._blocks = Blocks(renewer.store) if guard else None
+        self._blocks = None if guard is False else Blocks(renewer.store)
         self._ttl = ttl
         self.is_reentrant = reentrant
         self._claim = claim

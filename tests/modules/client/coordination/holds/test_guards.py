@@ -206,6 +206,11 @@ def test_some_locks_guard_nothing(client, take_away, name, make):
         client.set(name, "written")
 
 
+def test_only_false_switches_the_guard_off(client, take_away, name):
+    with lost(client.lock(name, guard=None), take_away), pytest.raises(NotHeld):
+        client.set(name, "written")
+
+
 def test_other_clients_and_threads_and_a_bare_acquire_are_not_guarded(client, other, take_away, name):
     with lost(lock := client.lock(name), take_away), ThreadPoolExecutor() as threads:
         other.set(name, "other client")
