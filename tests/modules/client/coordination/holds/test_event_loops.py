@@ -46,7 +46,7 @@ def test_end_of_one_request_leaves_the_lock_of_another_renewed_and_guarded(clien
         await asyncio.wrap_future(first)
         await asyncio.to_thread(block_until_renewed, lock)
         assert not client.lock(name).acquire(blocking=False)
-        client.delete_prefix(name)
+        client.delete(lock.compare().key)
         assert await asyncio.wait_for(told, 60) is asyncio.get_running_loop()
 
     has_begun, may_end = threading.Event(), threading.Event()
