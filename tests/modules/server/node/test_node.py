@@ -558,9 +558,9 @@ def test_settings_are_not_proposed_again_while_they_wait_for_their_commit(new_me
         node.host, "delegate", lambda item: (proposed.append if isinstance(item, Write) else delegate)(item)
     )
     node.start()
-    wait_until(lambda: len(proposed) >= 2, "the version and the limits are proposed")
+    wait_until(lambda: len(proposed) >= 3, "the oldest version, the latest one and the limits are proposed")
     node._sizer.tick()
-    assert len(proposed) == 2
-    for write in proposed[:2]:
+    assert len(proposed) == 3
+    for write in proposed[:3]:
         write.caller.respond(NotLeader(0))
-    wait_until(lambda: len(proposed) == 4, "they are proposed again after a failure")
+    wait_until(lambda: len(proposed) == 6, "they are proposed again after a failure")

@@ -160,7 +160,7 @@ IN_STREAMS = {
 
 
 def test_every_kind_of_request_in_a_stream_is_known():
-    others = {"id", "message", "read", "auth_revision", "is_anonymous", "sender", "deadlines"}
+    others = {"id", "message", "read", "auth_revision", "is_anonymous", "sender", "deadlines", "guards"}
     assert {field.name for field in wire.ClientRequest.DESCRIPTOR.fields} == {*OF_MEMBERS, *IN_STREAMS, *others}
 
 
