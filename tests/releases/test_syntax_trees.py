@@ -72,14 +72,14 @@ HARMLESS = {
     "core/state/machine.py: StateMachine.apply 48a0cb45": (
         "resets statistics, and the turns of takes by prefix, from version 12 on"
     ),
-    "core/state/operations.py: EFFECTS[Code.FINISH_JOB] 7a411ef1": "refused before version 12",
+    "core/state/operations.py: EFFECTS[Code.FINISH_JOB] c08e1c9e": "refused before version 12",
     "core/state/operations.py: EFFECTS[Code.RETURN_JOB_BY_PREFIX] 7ab0514a": "refused before version 12",
     "core/state/operations.py: EFFECTS[Code.SET_QUEUE_LIMITS] 5f0f2fc2": "refused before version 12",
     "core/state/operations.py: EFFECTS[Code.START_JOB] fb0c6216": "refused before version 12",
     "core/state/operations.py: EFFECTS[Code.TAKE_JOB_BY_PREFIX] ca6953f9": "refused before version 12",
     "core/state/operations.py: RECALLS[Code.TAKE_JOB_BY_PREFIX] 44be71ff": "refused before version 12",
     "core/state/operations.py: execute_batch 5b8d90d5": "only for statistics",
-    "core/state/operations.py: execute_operations 2c21abac": (
+    "core/state/operations.py: execute_operations b6e0e43d": (
         "adds statistics, and sets started jobs aside from STARTED_VERSION on"
     ),
     "core/state/store.py: Store.__init__ 60510c99": "only for statistics",

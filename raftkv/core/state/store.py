@@ -29,7 +29,7 @@ from raftkv.core.state.history import History, size_of_changes
 from raftkv.core.state.hooks import NO_HOOKS, Hooks
 from raftkv.core.state.key_index import KeyIndex
 from raftkv.core.state.pauses import in_pieces, let_others_run
-from raftkv.core.state.quotas.admission import admit
+from raftkv.core.state.quotas.admission import admit, result_fits
 from raftkv.core.state.quotas.table import Quotas
 from raftkv.core.state.record import (
     DEADLINE_BYTES,
@@ -193,6 +193,10 @@ class Store:
     def fits_all(self, puts: list[tuple[bytes, int]]) -> bool:
         """Like `fits`, for several keys that may come under different quotas."""
         return admit(self, puts, 0)
+
+    def fits_result(self, key: bytes, value_bytes: int) -> bool:
+        """Like `fits`, for a job's kept result. This never raises an error."""
+        return result_fits(self, key, value_bytes)
 
     def require_space(self, puts: list[tuple[bytes, int]], reserve: int = 0) -> None:
         """Raise RpcError unless all these writes fit. `puts` has each key and the size of its new value."""

@@ -9,7 +9,6 @@ from raftkv.common.protocol.job_results import FULL, NO_VALUE, KeptResult, decod
 from raftkv.common.protocol.operations import Result
 from raftkv.common.protocol.queue_keys import JOBS, RESULT
 from raftkv.core.state.coordination.queues import ack_job
-from raftkv.core.state.quotas.admission import result_fits
 from raftkv.core.state.record import version_of
 from raftkv.core.state.store import MALFORMED, Store
 
@@ -24,7 +23,7 @@ def finish_job(store: Store, op: ops.FinishJob) -> Result:
         key = op.name + RESULT + op.id
         attempts = version_of(job) - 1
         value = KeptResult(attempts, op.outcome).encode()
-        if op.outcome != NO_VALUE and not result_fits(store, key, len(value) + store.ttl_bytes):
+        if op.outcome != NO_VALUE and not store.fits_result(key, len(value) + store.ttl_bytes):
             value = KeptResult(attempts, FULL).encode()
         store.put_with_ttl(key, value, op.keep, store.revision)
     return acknowledged
