@@ -8,6 +8,7 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import Context
+from importlib import import_module
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
@@ -19,6 +20,7 @@ import raftkv.client.runtime.background
 import raftkv.client.runtime.clock
 import raftkv.client.watches.stream
 import raftkv.common.protocol.member_call
+from raftkv.client.features import LAZY_MODULES
 from raftkv.client.runtime.waiting import NEVER, Mailbox
 from raftkv.client.runtime.worker import Worker
 from raftkv.common.rpc import StatusCode
@@ -56,6 +58,8 @@ def client_surroundings(world: World) -> Iterator[None]:
         time=lambda: present().clock.wall(),
     )
     randomness = SimpleNamespace(uniform=rng.uniform, choice=rng.choice, SystemRandom=lambda: rng)
+    for name in LAZY_MODULES:  # a module that is first imported in the block would keep the replacements for ever
+        import_module(name)
     modules = [module for name, module in sorted(sys.modules.items()) if name.startswith("raftkv.client.")]
     changes: list[tuple[Any, str, Any]] = [(module, "time", time) for module in modules if hasattr(module, "time")]
     changes += [(module, "monotonic", time.monotonic) for module in modules if hasattr(module, "monotonic")]
