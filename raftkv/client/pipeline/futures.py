@@ -59,7 +59,7 @@ class CallFuture(Future[Any]):
     """The future of a call. It can be cancelled until the call is sent. A cancelled call is never carried out."""
 
     _is_observed = False
-    """Whether the program has read the error, or added a callback."""
+    """Whether the program has read the error, added a callback, or tried to cancel the call."""
     _is_awaited = False
     """Whether a thread waits in `result` or `exception`, and so is about to read the error."""
     _counted_in: list[Tally] | None = None
@@ -80,6 +80,7 @@ class CallFuture(Future[Any]):
 
     def cancel(self) -> bool:
         if not self._call.withdraw():
+            self._observe()  # the program no longer wants this write, so its failure is no loss
             return False
         is_cancelled = super().cancel()
         self._call.outcome = CANCELLED
@@ -110,9 +111,7 @@ class CallFuture(Future[Any]):
                 self._end_wait()
 
     def add_done_callback(self, fn: Callable[[Any], object]) -> None:
-        self._is_observed = True
-        if self._counted_in:
-            self._discount()
+        self._observe()
         super().add_done_callback(partial(self._futures.call_back, fn))
 
     def count_failure(self, error: Error) -> None:
@@ -138,7 +137,11 @@ class CallFuture(Future[Any]):
         if self._exception is None:  # the wait has ended just before the failure
             self.count_failure(self._call.outcome)
         else:
-            self._is_observed = True
+            self._observe()
+
+    def _observe(self) -> None:
+        self._is_observed = True
+        if self._counted_in:
             self._discount()
 
     def _count(self, error: Error) -> None:

@@ -95,6 +95,18 @@ def test_write_counts_as_unseen_if_the_wait_for_it_has_timed_out(cluster):
         client.close()
 
 
+def test_close_does_not_raise_for_a_write_that_was_cancelled_too_late(cluster):
+    with Client(cluster.addresses, LONG) as client:
+        client.set("key", "")  # opens the session, so that the next request is the write
+        has_arrived = script(cluster, hang)
+        cluster.next_calls(*[hang] * 100)
+        with timeout_of(client, 1.0):
+            write = client.set_async("key", "")
+        wait_until(has_arrived, "the write has arrived")
+        assert not write.cancel()
+    assert isinstance(write.exception(LONG), OutcomeUnknown)
+
+
 def test_close_leaves_a_failure_to_the_thread_that_waits_for_it(cluster):
     cluster.elect(0)
     client = Client(cluster.addresses, 0.2)
