@@ -2,8 +2,8 @@
 
 production: blocking calls of several processes with TLS, beside a replicated Redis and a single one. calls: each kind
 of call from asyncio, beside one Redis. queue: a long queue, and one with many workers, beside a short one. memory: of
-a key and of a job. disks: the latency of reads beside writes, with a simulated delay of each sync. packages,
-only if it is named: the calls of production on two installations of raftkv.
+a key and of a job. disks: the latency of reads beside writes, with a simulated delay of each sync. bulk: calls
+for many keys, beside Redis or etcd. packages, only if it is named: the calls of production on two installations.
 Exit status 0: no call has failed. 1: something failed. 2: wrong usage.
 """
 
@@ -16,9 +16,9 @@ from pathlib import Path
 
 from benchmarks import machine
 from benchmarks.command import chosen_packages, run_command
-from benchmarks.everyday import calls, disks, memory, packages, production, queues
+from benchmarks.everyday import bulk, calls, disks, memory, packages, production, queues
 
-_PARTS = ("production", "disks", "calls", "queue", "memory")
+_PARTS = ("production", "disks", "calls", "queue", "memory", "bulk")
 _FORMER_PARTS = {"processes": "production", "secured": "production"}
 
 
@@ -48,8 +48,11 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
         help="the nodes' setting LEASES; default: %(default)s, since members on virtual machines use no lease",
     )
     parser.add_argument("--sync-ms", type=int, help="with --only packages: add this delay to each sync")
+    parser.add_argument("--scale", type=float, default=1.0, help="multiplies the keys of bulk; default: %(default)s")
+    parser.add_argument(
+        "--runs", type=int, help="of each comparison; the one with the median ratio is shown; default: 1, for bulk 5"
+    )
     for name, default, what in (
-        ("runs", 1, "of each comparison; the one with the median ratio is shown"),
         ("callers", 64, "of the second column of calls"),
         ("blocking", 16, "processes with one blocking call at a time"),
         ("waiting", 1_000_000, "jobs in the long queue"),
@@ -69,6 +72,8 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
         parser.error("--only packages needs --package twice")
     if options.sync_ms and {*options.only} != {"packages"}:
         parser.error("--sync-ms needs --only packages")
+    options.bulk_runs = options.runs or 5
+    options.runs = options.runs or 1
     options.package = chosen_packages(parser, options.package)
     return options
 
@@ -96,6 +101,8 @@ def _measure(options: argparse.Namespace) -> int:
         failed += queues.compare(chosen, options.processes, options.seconds, options.runs)
     if "memory" in options.only:
         memory.report(is_chosen, options.items)
+    if "bulk" in options.only:
+        failed += bulk.compare(is_chosen, options.scale, options.bulk_runs)
     print(f"\n{failed} calls failed")
     return int(failed > 0)
 

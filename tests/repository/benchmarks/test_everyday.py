@@ -9,10 +9,10 @@ import sys
 import pytest
 
 from benchmarks import ROOT
-from benchmarks.everyday import production
+from benchmarks.everyday import bulk, production
 from benchmarks.everyday.__main__ import main
 from benchmarks.everyday.load import Turn, cell, repeat
-from benchmarks.programs import find_redis
+from benchmarks.programs import find_etcd, find_redis
 from raftkv import NotHeld
 from tests.support.long_tests import slow_test
 
@@ -100,6 +100,15 @@ def test_a_job_takes_more_memory_than_its_value():
     [(name, cells)] = rows_of("--only", "memory", "--rows", "waiting", "--items", "5000")
     assert name == "waiting job"
     assert all(int(each.replace(",", "")) > 100 for each in cells.split(" | "))
+
+
+@slow_test
+@pytest.mark.skipif(not (find_redis() and find_etcd()), reason="needs scripts/install_clients.sh benchmarks")
+def test_bulk_calls_are_compared_with_redis_or_etcd():
+    rows, timing = rows_of("--only", "bulk", "--scale", "0.01", "--runs", "2"), r"[\d,]+ \([\d,]+ \+ [\d,]+\)"
+    assert [name.partition(",")[0] for name, _ in rows] == [*bulk.ROWS]
+    cells = rf"{timing} \| (Redis|etcd) {timing} \| \*\*[\d.]+x\*\* \| [\d.]+x"
+    assert all(re.fullmatch(cells, each) for _, each in rows), rows
 
 
 def test_failed_calls_are_counted_and_add_nothing_to_the_rate():
