@@ -1,4 +1,4 @@
-# The page "Helm" in the manual explains how to install and operate this chart.
+# "Helm" in the manual explains how to install and operate this chart.
 
 # Your registry's name of raftkv's image. It is required.
 image: ""

@@ -259,19 +259,19 @@ def test_certificates_change_without_a_restart_and_neither_a_second_run_nor_an_o
     admin.run(f"{COPY_THE_PROFILE}; cp -a cluster copy")
     processes = cluster.processes()
     with Writer(cluster.network, "deployed"):
-        follow(cluster, commands("certificates.md", "Renew"))
+        follow(cluster, commands("tls.md", "Renew"))
         said = admin.run("cp -a cluster twin; for each in cluster twin; do raftkv apply $each --yes 2>&1 & done; wait")
         assert (said.count("another `raftkv apply`"), len(steps_in(said))) == (1, 3)
         cluster.wait_for_certificates()
         said = apply(cluster, folder="copy", status=1)
         assert (said.count("older than the installed one"), steps_in(said)) == (3, [])
 
-        follow(cluster, commands("certificates.md", "Revoke a key"))
+        follow(cluster, commands("tls.md", "Revoke a key"))
         assert "locks out 'shop' at 10.0.0.254" in apply(cluster, "--dry-run")
         admin.run(COPY_THE_PROFILE)
         apply(cluster)
         check_is_locked_out(cluster, "copy/apps/shop")
-        for step in commands("certificates.md", "Replace the CAs"):
+        for step in commands("tls.md", "Replace the CAs"):
             admin.run(f"{step} --timeout 60")
             assert len(steps_in(apply(cluster))) == 3
             admin.run(COPY_THE_PROFILE)

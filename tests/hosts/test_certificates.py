@@ -1,4 +1,4 @@
-"""The steps of docs/operating/certificates.md cost no call and no restart."""
+"""The steps of docs/operating/tls.md cost no call and no restart."""
 
 from tests.harness.hosts.manual import commands
 from tests.harness.hosts.writer import Writer
@@ -42,13 +42,13 @@ def test_renewal_revocation_and_new_cas_lose_no_call(cluster):
     admin.run(COPY_THE_PROFILE)
     with Writer(cluster.network, "deployed") as writer:
         keep_a_copy()
-        admin.run(*commands("certificates.md", "Renew"))
+        admin.run(*commands("tls.md", "Renew"))
         install()
         admin.run(COPY_THE_PROFILE)
         check_old_folder_is_refused(cluster)
 
         keep_a_copy()
-        admin.run(*commands("certificates.md", "Revoke a key"))
+        admin.run(*commands("tls.md", "Revoke a key"))
         admin.run(COPY_THE_PROFILE)
         assert all(call_each_member(cluster, "former/cluster/apps/shop"))
         install()
@@ -56,7 +56,7 @@ def test_renewal_revocation_and_new_cas_lose_no_call(cluster):
         check_old_folder_is_refused(cluster)
 
         keep_a_copy()
-        for step in commands("certificates.md", "Replace the CAs"):
+        for step in commands("tls.md", "Replace the CAs"):
             admin.run(f"{step} --timeout 60")
             install()
             if step.endswith(("clients", "drop")):

@@ -52,7 +52,7 @@ class WithHelm(Kubernetes):
         self.run("ln -s /mnt/share/helm /usr/local/bin; ln -s /mnt/share/deploy .")
         self.apply(CERTIFICATES)
         self.run("kubectl wait --for condition=Established crd certificates.cert-manager.io")
-        self.values = yaml.safe_load(*blocks("helm.md", "Install", "yaml")) | {"memory": "512Mi", "cpu": "100m"}
+        self.values = yaml.safe_load(*blocks("kubernetes.md", "Install", "yaml")) | {"memory": "512Mi", "cpu": "100m"}
         self.values["tls"]["duration"] = "24h"
         self.values["applications"][0]["quota"] = "8MiB"
         self.change_values()
@@ -72,7 +72,7 @@ class WithHelm(Kubernetes):
             create = f"kubectl create secret generic {name} --from-file /mnt/share/{name} --dry-run=client -o yaml"
             self.run(f"{create} | kubectl -n {namespace} apply -f -")
         (self.network.share / "raftkv-shop/addresses").write_text(ADDRESSES)
-        self.run(*blocks("helm.md", "Connect an application"))
+        self.run(*blocks("kubernetes.md", "Copy an application's Secret"))
 
     def wait_until_running(self):
         for pod in PODS:
@@ -81,7 +81,7 @@ class WithHelm(Kubernetes):
 
     def upgrade(self, **values):
         self.change_values(**values)
-        self.run(blocks("helm.md", "Upgrade or change the values")[0], 600)
+        self.run(blocks("kubernetes.md", "Roll out a change")[1], 600)
 
     def resize(self, added_members):
         self.change_values(addedMembers=added_members)
@@ -91,7 +91,7 @@ class WithHelm(Kubernetes):
         self.run(f"{KUBECTL} wait --for condition=complete job --selector app=raftkv-app --timeout 120s")
 
     def install(self):
-        install, found = blocks("helm.md", "Install")
+        install, found = blocks("kubernetes.md", "Install")
         assert "raftkv init" in self.run(install)
         self.issue_all()
         self.wait_until_running()
@@ -125,9 +125,10 @@ def node(kubernetes):
 
 
 def test_pod_of_an_application_writes_before_and_after_a_renewal(node):
-    pod = yaml.safe_load(*blocks("helm.md", "Connect an application", "yaml"))
+    pod = yaml.safe_load(*blocks("kubernetes.md", "Connect an application", "yaml"))
     [container] = pod["spec"]["containers"]
     container |= {"image": IMAGE, "command": ["sleep", "infinity"]}
+    container["env"] += yaml.safe_load(*blocks("kubernetes.md", "Copy an application's Secret", "yaml"))
     container["env"][1]["value"] = ADDRESSES
     node.apply(pod)
     node.run("kubectl wait --for condition=Ready pod shop --timeout 120s; kubectl exec shop -- raftkv SET shop/k first")
@@ -164,7 +165,7 @@ def test_founders_cannot_change_but_a_member_can_be_added_and_removed(node):
     assert "Forbidden" in node.attempt(as_argo_cd).stderr
     with node.writer():
         node.resize(1)
-        [add] = blocks("helm.md", "Change the number of members")
+        [add] = blocks("kubernetes.md", "Change the number of members")
         logs_it = f"{KUBECTL} logs kv-3 | grep -F 'ADD {add.split()[-1]}'"
         wait_until(lambda: node.succeeds(logs_it), "the pod logs the command", 120)
         node.run(f"{add}{ROLLED_OUT}", 500)
@@ -180,11 +181,11 @@ def test_loss_of_all_volumes_founds_nothing_and_a_backup_brings_the_cluster_back
         node.run(f"{KUBECTL} create job now --from cronjob/kv-backup")
         node.run(f"{KUBECTL} wait --for condition=complete job/now --timeout 200s; {KUBECTL} delete job/now")
     node.run(f"helm uninstall kv --namespace store; {KUBECTL} delete pvc data-kv-0 data-kv-1 data-kv-2")
-    node.run(blocks("helm.md", "Install")[0])
+    node.run(blocks("kubernetes.md", "Install")[0])
     node.wait_until_running()
     assert "raftkv init" in node.attempt("raftkv --profile /mnt/share/raftkv-shop --timeout 15 GET shop/k").stdout
 
-    *first, recover = blocks("helm.md", "Recover")[0].splitlines()
+    *first, recover = blocks("kubernetes.md", "Recover")[0].splitlines()
     recover = recover.replace("NAME", node.run("\n".join(first)).split()[-1])
     assert "if you use the folder" in node.run(f"{recover} --confirm={node.run(recover).split()[-1]}")
     node.run("kubectl scale statefulset kv --replicas=3; kubectl wait --for create pod/kv-0 --timeout 120s")

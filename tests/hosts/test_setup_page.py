@@ -90,7 +90,7 @@ def test_worker_outlives_a_renewal_and_a_replaced_machine(cluster):
     certificate = cluster.folder(cluster[1]) / "server.pem"
     former, processes = certificate.read_text(), cluster.processes()
     with Writer(cluster.network):
-        cluster.admin.run(*commands("certificates.md", "Renew"))
+        cluster.admin.run(*commands("tls.md", "Renew"))
         cluster.install()
         assert certificate.read_text() != former
         cluster.wait_for_certificates()

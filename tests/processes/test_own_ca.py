@@ -33,7 +33,7 @@ class Site:
         return self.authority.write_secret(self.folder / user, self.authority.issue(user, ()))
 
     def start(self, *ids):
-        [text] = blocks("own-ca.md", "Start the nodes", "ini")
+        [text] = blocks("tls.md", "Start the nodes", "ini")
         settings = dict(line.split(" = ") for line in text.replace("/etc/raftkv", str(self.folder)).splitlines()[1:])
         for id in ids:
             self.cluster.configure(FAIRLY_STEADY | settings | {"CLIENT_LISTEN": self.addresses[id - 1]})
@@ -121,7 +121,7 @@ def test_interrupted_init_can_be_repeated_and_gives_no_password_the_role_root(tm
 
 def test_app_add_issues_nothing_and_a_repetition_changes_nothing(site, monkeypatch):
     def from_manual(heading):
-        [line] = commands("own-ca.md", heading)
+        [line] = commands("tls.md", heading)
         line = line.replace("kv1.example.com:2379", site.addresses[0]).replace("root.", "tls.").replace("1GiB", "4MiB")
         return site.raftkv(*line.split()[1:], "--timeout", 60)
 

@@ -136,10 +136,10 @@ def test_readiness_probe_pauses_where_kubernetes_ignores_the_pause_of_a_rollout(
 
 @needs_helm
 def test_issuer_of_the_manual_signs_only_in_the_clusters_namespace():
-    recipe = by_name(*blocks("helm.md", "Create the issuer", "yaml"))
+    recipe = by_name(*blocks("kubernetes.md", "Create the issuer", "yaml"))
     assert {kind for kind, _ in recipe} == {"Namespace", "Issuer", "Certificate"}
     assert {part["metadata"].get("namespace", name) for (_, name), part in recipe.items()} == {"store"}
-    values = yaml.safe_load(*blocks("helm.md", "Install", "yaml"))
+    values = yaml.safe_load(*blocks("kubernetes.md", "Install", "yaml"))
     issuers = [part["spec"]["issuerRef"] for (kind, _), part in rendered(**values).items() if kind == "Certificate"]
     assert len(issuers) == 5
     assert all((each["kind"], each["name"]) in recipe for each in issuers)
@@ -195,8 +195,9 @@ def test_every_pod_has_a_memory_limit_and_can_get_a_cpu_limit():
 
 
 @needs_helm
-def test_values_in_the_manual_give_every_pod_a_cpu_limit():
-    values = yaml.safe_load(*blocks("helm.md", "Adapt it to your Kubernetes", "yaml"))
+def test_values_can_give_every_pod_a_cpu_limit():
+    limited = {"resources": {"limits": {"cpu": 1}}}
+    values = limited | {"backup": limited, "appAdd": limited}
     for app, pod in pods(**values).items():
         assert "cpu" in pod["spec"]["containers"][0]["resources"]["limits"], app
 

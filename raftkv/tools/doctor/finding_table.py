@@ -108,7 +108,7 @@ GENERAL: Final[Mapping[str, Row]] = {
     "certificate": Row(
         WARNING,
         Exit.FAILS,
-        "A certificate or CA that a member uses is [about to expire](certificates.md#warnings-before-an-expiry)",
+        "A certificate or CA that a member uses is [about to expire](tls.md#certificates-renew-revoke-and-rotate)",
         other_level="critical shortly before the expiry",
     ),
     "client_certificate": Row(

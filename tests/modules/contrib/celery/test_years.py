@@ -1,6 +1,6 @@
 """Eleven years pass for the certificates of a cluster, while one Celery worker and one producer keep running.
 
-The operator does nothing until DOCTOR warns, and then only what docs/operating/certificates.md says.
+The operator does nothing until DOCTOR warns, and then only what docs/operating/tls.md says.
 """
 
 import re
@@ -18,7 +18,7 @@ from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, wait_until
 from tests.support.secured_cluster import SecuredCluster
 
-MANUAL = (ROOT / "docs/operating/certificates.md").read_text()
+MANUAL = (ROOT / "docs/operating/tls.md").read_text()
 YEARS = 11
 TASK = """
 @app.task(name="double")

@@ -103,7 +103,7 @@ def test_certificate_and_key_may_be_in_one_file(tmp_path: Path, own: Files) -> N
 
 
 def test_commands_of_the_manual_make_files_for_its_settings(tmp_path: Path) -> None:
-    manual = (ROOT / "docs/operating/tls.md").read_text(encoding="utf-8")
+    manual = (ROOT / "docs/operating/tls.md").read_text(encoding="utf-8").partition("\n## Use your own CA\n")[0]
     [commands] = [
         block for block in re.findall(r"```sh\n(.*?)```", manual, re.DOTALL) if "raftkv cert authority" in block
     ]

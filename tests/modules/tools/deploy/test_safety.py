@@ -1,4 +1,4 @@
-"""Running nodes go through the steps of docs/operating/certificates.md, and `raftkv setup` refuses early ones."""
+"""Running nodes go through the steps of docs/operating/tls.md, and `raftkv setup` refuses early ones."""
 
 import re
 import shutil
