@@ -155,8 +155,8 @@ def test_a_run_with_users_ends_well(run_of_its_own: NemesisRun) -> None:
     assert "no caller without rights was served: 0 calls" not in said
 
 
-@merge_test
 @pytest.mark.alone
+@long_test
 def test_a_run_with_the_files_of_setup_ends_well(run_of_its_own: NemesisRun) -> None:
     said = run_of_its_own.said()
     assert "ALL IS WELL" in said
