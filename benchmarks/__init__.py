@@ -9,13 +9,12 @@ clusters.py              starts and kills the measured clusters
 programs.py              finds etcd, builds the load generator in Go
 rounds.py                one round: runs a load generator, and checks the data after kill -9
 etcd_load.go, load.py    the load generators, with etcd's client and with raftkv's
-pysyncobj_member.py      a member of PySyncObj
 rows.py, report.py       from rounds to figures, and from figures to tables
 machine.py               the kernel's figures: processor time, memory
 
 `sizes/` measures what large data and large requests do to a cluster.
 
-long_log.py serves growth.py; celery_app.py and rabbitmq.py serve celery_tasks.py.
+celery_app.py and rabbitmq.py serve celery_tasks.py.
 distance/, everyday/, full_store/, kubernetes/, python_calls/ and each other module is a command:
 `python -m benchmarks.NAME --help`.
 """

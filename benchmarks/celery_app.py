@@ -11,7 +11,7 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from celery import Celery, Task, chain, chord, signals
+from celery import Celery, Task, chain, signals
 
 from raftkv.client import internal
 from raftkv.contrib.celery.calls import StoreFull
@@ -83,10 +83,6 @@ def send(start: int, end: int, threads: int) -> None:
     with ThreadPoolExecutor(threads) as pool:
         shares = [range(start + offset, end, threads) for offset in range(threads)]
         list(pool.map(lambda share: [note.delay(number) for number in share], shares))
-
-
-def run_chord(start: int, end: int) -> None:
-    chord([note.si(number) for number in range(start, end - 1)], note.si(end - 1))().get(600)
 
 
 if __name__ == "__main__":  # calls a function above, and prints when it has begun and ended

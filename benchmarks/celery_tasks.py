@@ -1,7 +1,6 @@
 """Celery on three nodes: its rate beside RabbitMQ and Redis, or its tasks during faults.
 
 python -m benchmarks.celery_tasks [--tasks N] [--rounds N]    needs rabbitmq-server, redis-server, and the package redis
-python -m benchmarks.celery_tasks --chord [--tasks N]         the time of a chord beside Redis
 python -m benchmarks.celery_tasks --marks [--tasks N]         the price of keeping tasks that are acknowledged early
 python -m benchmarks.celery_tasks --kills [--tasks N]         exits with 1 if a task is lost or wrongly repeated
 
@@ -195,16 +194,6 @@ def compare_marks(count: int, rounds: int) -> None:
         print(f"a task is {name}: {rate:,.0f} tasks a second, {writes_per_task:.2f} writes for each")
 
 
-def compare_chords(count: int) -> None:
-    for name, running in {"raftkv, three nodes": raftkv, "one Redis with its defaults": redis}.items():
-        with running() as (url, _), Application(url, BACKEND=url) as app:
-            app.worker()
-            app.sender("run_chord", 3).wait()
-            for size in (count // 4, count):
-                began, ended = map(float, app.sender("run_chord", size + 1).communicate()[0].split())
-                print(f"{name}: a chord of {size:,} takes {ended - began:.1f} s")
-
-
 def fill(client: Client, reserve: int, prefix: str = "filler/") -> None:
     """Write keys under the prefix until the store or their quota has no space left."""
     for size in (1 << 18, 1 << 15, 1 << 12, 1 << 9, 1):
@@ -307,16 +296,13 @@ def running_at(app: Application, worker: int, began: float, ended: float) -> lis
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--kills", action="store_true")
-    parser.add_argument("--chord", action="store_true")
     parser.add_argument("--marks", action="store_true")
-    parser.add_argument("--tasks", type=int, help="default: 3000; 4000 with --kills; 1000 with --chord")
+    parser.add_argument("--tasks", type=int, help="default: 3000; 4000 with --kills")
     parser.add_argument("--rounds", type=int, default=3)
     arguments = parser.parse_args()
     if arguments.kills:
         return int(bool(run_with_kills(arguments.tasks or 4000) + run_with_restarts()))
-    if arguments.chord:
-        compare_chords(arguments.tasks or 1000)
-    elif arguments.marks:
+    if arguments.marks:
         compare_marks(arguments.tasks or 3000, arguments.rounds)
     else:
         compare(arguments.tasks or 3000, arguments.rounds)

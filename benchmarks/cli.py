@@ -4,7 +4,6 @@ Exit status 0: everything was measured, and no acknowledged write is missing. 1:
 """
 
 import argparse
-import importlib.util
 import json
 import math
 import os
@@ -12,33 +11,31 @@ import tempfile
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from importlib import metadata
 from pathlib import Path
 from typing import Final
 
 from benchmarks import ROOT, machine, programs, report
-from benchmarks.clusters import LIKE_ETCD, MEMBERS, Cluster, Etcd, PySyncObj, Raftkv, raftkv_label
+from benchmarks.clusters import LIKE_ETCD, MEMBERS, Cluster, Etcd, Raftkv, raftkv_label
 from benchmarks.command import chosen_packages, run_command, say
 from benchmarks.rounds import run_round
 from benchmarks.rows import Round, Row, pool
-from benchmarks.work import ALL, COMPARED, GO, NATIVE, STREAM, Work
+from benchmarks.work import ALL, COMPARED, GO, NATIVE, Work
 from raftkv import Error
 
 _BUSY: Final = 0.5
 """From this load average on, other processes may distort the figures."""
-_OTHERS: Final = ("etcd", "pysyncobj")
 
 
 @dataclass(frozen=True, slots=True)
 class System:
     name: str
-    """As in the JSON: "ours", "etcd" or "pysyncobj"."""
+    """As in the JSON: "ours" or "etcd"."""
     label: str
     """The head of its column, with the version."""
     cluster: Callable[[Path], Cluster]
 
     def does(self, work: Work) -> bool:
-        return {"ours": True, "etcd": work.api == GO, "pysyncobj": (work.api, work.kind) == (STREAM, "set")}[self.name]
+        return self.name == "ours" or work.api == GO
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -61,9 +58,9 @@ def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     add("--quick", action="store_true", help="2 rounds of 2 s for each row, not 4 of 5 s; without mix and transaction")
     add(
         *("--against", "-a"),
-        type=_some_of(*_OTHERS, "none"),
-        metavar="NAMES",
-        help="etcd, pysyncobj or both with a comma, or none; default: etcd if it is installed",
+        choices=["etcd", "none"],
+        default="etcd",
+        help="default: etcd if it is installed",
     )
     add("--etcd", type=Path, metavar="PROGRAM", help="etcd 3.5 or newer; default: that of scripts/install_clients.sh")
     names = [work.name for work in ALL]
@@ -103,17 +100,11 @@ def _systems(options: argparse.Namespace) -> list[System]:
         label = raftkv_label(package)
         label += f" ({package})" * any(system.label == label for system in systems)
         systems.append(System("ours", label, partial(Raftkv, package=package, settings=LIKE_ETCD)))
-    against = options.against or ["etcd"]
-    if "etcd" in against:
+    if options.against == "etcd":
         if etcd := options.etcd or programs.find_etcd():
             systems.append(System("etcd", f"etcd {programs.etcd_version(etcd)}", partial(Etcd, program=etcd)))
         else:
             say(f"etcd is not installed, and is left out: {programs.INSTALL}")
-    if "pysyncobj" in against:
-        if importlib.util.find_spec("pysyncobj"):
-            systems.append(System("pysyncobj", f"PySyncObj {metadata.version('pysyncobj')}, no disk", PySyncObj))
-        else:
-            say("PySyncObj is not installed, and is left out: pip install '.[bench]'")
     return systems
 
 

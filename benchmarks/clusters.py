@@ -179,30 +179,3 @@ class Etcd(EtcdApiCluster):
 
     def pids(self) -> list[int]:
         return [self._processes[member].pid for member in range(MEMBERS)]
-
-
-class PySyncObj(Cluster):
-    def __init__(self, directory: Path) -> None:
-        super().__init__(directory)
-        self.processes: list[subprocess.Popen[str]] = []
-
-    def start(self) -> None:
-        for own in self.addresses:
-            command = [sys.executable, "-m", "benchmarks.pysyncobj_member", own, *set(self.addresses) - {own}]
-            pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-            self.processes.append(spawn(command, self.directory / "load.log", cwd=ROOT, **pipes))
-
-    def leader(self) -> int:
-        def leaders() -> list[int]:
-            for process in self.processes:
-                print("leader", file=process.stdin, flush=True)
-            return [i for i, process in enumerate(self.processes) if process.stdout.readline() == "True\n"]
-
-        return wait_until(leaders, "PySyncObj has a leader", START_SECONDS)[0]
-
-    def kill(self) -> None:
-        while self.processes:
-            end(self.processes.pop())
-
-    def pids(self) -> list[int]:
-        return [process.pid for process in self.processes]

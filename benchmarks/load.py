@@ -98,12 +98,6 @@ class Load:
         print(json.dumps(result | {"acknowledged": self._acknowledged}), flush=True)
 
 
-def start_writers(load: Load, options: argparse.Namespace, write: Callable[[bytes, bytes], Future[Any]]) -> None:
-    content = value("v", options.value_bytes)
-    for caller in range(options.callers):
-        load.start_with_futures(caller, lambda i, prefix=prefix_of(caller): write(key(prefix, i), content))  # noqa: B008
-
-
 def main() -> None:
     options = parse(sys.argv[1:])
     load, content = Load(options), value("v", options.value_bytes)
@@ -117,7 +111,8 @@ def main() -> None:
     elif options.callers == 1:
         load.start_with_thread(lambda i: client.set(key(prefix_of(0), i), content))
     else:
-        start_writers(load, options, client.set_async)
+        for caller in range(options.callers):
+            load.start_with_futures(caller, lambda i, own=caller: client.set_async(key(prefix_of(own), i), content))
     load.measure()
 
 

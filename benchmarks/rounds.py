@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks import ROOT
-from benchmarks.clusters import Cluster, PySyncObj, Raftkv, end, spawn
+from benchmarks.clusters import Cluster, Raftkv, end, spawn
 from benchmarks.machine import cpu_seconds
 from benchmarks.rows import Round
 from benchmarks.work import GO, Work, key, prefix_of, value
@@ -38,8 +38,7 @@ def run_round(cluster: Cluster, work: Work, seconds: float, go_program: Path | N
             reason = text_from(cluster.directory / "load.log").strip().rpartition("\n")[2]
             raise RuntimeError(reason or "the load generator has ended without a result")
 
-        if generator.pid != pids["leader"]:
-            pids["client"] = generator.pid
+        pids["client"] = generator.pid
         next_line()
         before = {name: cpu_seconds(pid) for name, pid in pids.items()}
         next_line()
@@ -64,11 +63,6 @@ def run_round(cluster: Cluster, work: Work, seconds: float, go_program: Path | N
 def _generator(
     cluster: Cluster, work: Work, options: list[str], go_program: Path | None
 ) -> Iterator[subprocess.Popen[str]]:
-    if isinstance(cluster, PySyncObj):
-        leader = cluster.processes[cluster.leader()]
-        print(*options, file=leader.stdin, flush=True)
-        yield leader
-        return
     program = [go_program] if work.api == GO else [sys.executable, "-m", "benchmarks.load"]
     package = cluster.package if isinstance(cluster, Raftkv) else ROOT
     process = spawn(

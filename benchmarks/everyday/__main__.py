@@ -1,9 +1,9 @@
 """Measures what Python programs call all day, and prints tables in Markdown.
 
 production: blocking calls of several processes with TLS, beside a replicated Redis and a single one. calls: each kind
-of call from asyncio, beside one Redis. queue: a long queue, and one with many workers, beside a short one. memory: of
-a key and of a job. disks: the latency of reads beside writes, with a simulated delay of each sync. bulk: calls
-for many keys, beside Redis or etcd. packages, only if it is named: the calls of production on two installations.
+of call from asyncio, beside one Redis. memory: of a key and of a job. disks: the latency of reads beside writes, with a
+simulated delay of each sync. bulk: calls for many keys, beside Redis or etcd. packages, only if it is named: the calls
+of production on two installations.
 Exit status 0: no call has failed. 1: something failed. 2: wrong usage.
 """
 
@@ -16,9 +16,9 @@ from pathlib import Path
 
 from benchmarks import machine
 from benchmarks.command import chosen_packages, run_command
-from benchmarks.everyday import bulk, calls, disks, memory, packages, production, queues
+from benchmarks.everyday import bulk, calls, disks, memory, packages, production
 
-_PARTS = ("production", "disks", "calls", "queue", "memory", "bulk")
+_PARTS = ("production", "disks", "calls", "memory", "bulk")
 _FORMER_PARTS = {"processes": "production", "secured": "production"}
 
 
@@ -55,10 +55,6 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
     for name, default, what in (
         ("callers", 64, "of the second column of calls"),
         ("blocking", 16, "processes with one blocking call at a time"),
-        ("waiting", 1_000_000, "jobs in the long queue"),
-        ("delayed", 100_000, "jobs beside the short queue"),
-        ("workers", 200, "in the row with many"),
-        ("processes", 4, "for the workers; the other rows have one worker in each"),
         ("items", 200_000, "keys or jobs whose memory is measured"),
     ):
         parser.add_argument(f"--{name}", type=int, default=default, help=f"{what}; default: %(default)s")
@@ -95,10 +91,6 @@ def _measure(options: argparse.Namespace) -> int:
         disks.compare(is_chosen, options.seconds, options.runs)
     if "calls" in options.only:
         failed += calls.compare(is_chosen, options.callers, options.seconds, options.runs)
-    if "queue" in options.only:
-        situations = queues.situations(options.waiting, options.delayed, options.workers, options.processes)
-        chosen = {name: situation for name, situation in situations.items() if is_chosen(name)}
-        failed += queues.compare(chosen, options.processes, options.seconds, options.runs)
     if "memory" in options.only:
         memory.report(is_chosen, options.items)
     if "bulk" in options.only:

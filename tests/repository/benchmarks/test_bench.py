@@ -6,21 +6,14 @@ import subprocess
 import sys
 import threading
 import time
-from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from benchmarks import ROOT, machine, programs, report, work
 from benchmarks.cli import in_turn, main
-from benchmarks.long_log import lengthen
 from benchmarks.rounds import count_missing
 from benchmarks.rows import Round, percentile, pool
-from raftkv.common.protocol.operations import Status
-from raftkv.core.raft.types import Entry, EntryKind, HardState
-from raftkv.core.state.machine import StateMachine
-from raftkv.core.state.term_settings import TermSettings, encode_settings
-from raftkv.core.storage import Storage
 from tests.support.long_tests import long_test, quick_test
 from tests.support.standalone import StandaloneCluster
 
@@ -75,22 +68,6 @@ def test_a_directory_in_memory_is_recognized() -> None:
         assert machine.is_in_memory(shared_memory)
 
 
-@long_test
-def test_a_lengthened_log_equals_that_of_single_writes(tmp_path: Path) -> None:
-    directory, members = tmp_path / "node-1", {1: "127.0.0.1:1"}
-    settings = TermSettings(b"c" * 16, max_sessions=10, session_timeout_ms=1000, max_unanswered=10)
-    with closing(Storage(directory, member_id=1, members=members)) as storage:
-        first = Entry(1, 1, EntryKind.NO_OP, encode_settings(settings), time_ms=5)
-        storage.persist(HardState(term=1, voted_for=1), [first], 0)
-    last = lengthen(directory, 1, members[1], 50, "single")
-    with closing(Storage(directory, member_id=1, members=members)) as storage:
-        assert (storage.last_index(), storage.commit_index) == (last, last - 1) == (52, 51)
-        machine = StateMachine()
-        results = [machine.apply(entry) for entry in storage.entries(1, last, 10**6)]
-    assert [result.status for [result] in results[1:]] == [Status.DONE] * 51
-    assert [machine.get(work.key("single", i)) for i in range(50)] == [work.value("single", 100)] * 50
-
-
 # ---- the tables ------------------------------------------------------------------------------------------------------
 
 
@@ -126,7 +103,7 @@ def test_the_summary_has_the_median_and_the_worst_row_but_only_of_a_complete_run
     ("words", "said"),
     [
         (["--package", "nowhere"], "has no raftkv"),
-        (["--against", "zookeeper"], "'zookeeper' is not known"),
+        (["--against", "zookeeper"], "invalid choice: 'zookeeper'"),
         (["--only", "get,putt"], "'putt' is not known"),
         (["--seconds", "0"], "above 0"),
     ],

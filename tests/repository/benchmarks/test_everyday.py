@@ -80,13 +80,6 @@ def test_a_row_is_the_run_with_the_median_ratio_to_the_replicated_redis():
 
 
 @slow_test
-def test_a_queue_with_delayed_jobs_is_compared_with_a_short_one():
-    [(name, cells)] = rows_of("--only", "queue", "--rows", "delayed", "--delayed", "100", "--processes", "2")
-    assert name == "100 delayed jobs"
-    assert re.fullmatch(rf"{RATIO} \| 0", cells)
-
-
-@slow_test
 @pytest.mark.skipif(not (find_redis() and shutil.which("cc")), reason="needs Redis and a C compiler")
 def test_syncs_of_both_systems_are_delayed():
     rows = dict(rows_of("--only", "disks", "--rows", "10 ms"))
