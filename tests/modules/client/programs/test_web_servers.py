@@ -19,13 +19,13 @@ from tests.support.processes import ROOT, wait_until
 
 PAGE = (ROOT / "docs/programming/web-servers.md").read_text(encoding="utf-8")
 COMMANDS = "".join(re.findall(r"^```sh\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)).splitlines()
-QUICK = "gunicorn --workers 2 --worker-class gevent --preload 'flask_app:create_app()'", "python workers.py fork"
+QUICK = "gunicorn --workers 2 --worker-class gevent --preload 'flask_app:create_app()'"
 
 
 def commands(*programs):
     found = [command for command in COMMANDS if command.startswith(programs)]
     assert found
-    return [pytest.param(command, marks=[] if command in QUICK else [slow_test]) for command in found]
+    return [pytest.param(command, marks=[] if command == QUICK else [slow_test]) for command in found]
 
 
 @pytest.fixture
@@ -92,9 +92,35 @@ def test_workers_of_a_web_server_share_a_lock_and_follow_settings(command, place
         wait_until(lambda: {*responses("GET", "/color")} == {b"blue"}, "all workers have the new color", 30)
 
 
-@pytest.mark.parametrize("command", commands("python"))
-def test_processes_get_the_client_as_an_argument(command, place):
-    done = subprocess.run([sys.executable, *command.split()[1:]], **place, capture_output=True, text=True, timeout=100)
+WORKERS = """
+import multiprocessing, os, sys
+from raftkv import Client
+
+def work(client):
+    numbers = client.queue("numbers")
+    while job := numbers.take(timeout=0):
+        with job:
+            client.incr("sum", job.value)
+
+if __name__ == "__main__":
+    with Client(os.environ["RAFTKV_URL"]) as client:
+        client.delete("sum")
+        for number in range(10):
+            client.queue("numbers").put(number)
+        context = multiprocessing.get_context(sys.argv[1])
+        workers = [context.Process(target=work, args=(client,)) for _ in range(3)]
+        for worker in workers:
+            worker.start()
+        for worker in workers:
+            worker.join()
+        print(int(client.get("sum")))
+"""
+
+
+@pytest.mark.parametrize("method", ["fork", pytest.param("spawn", marks=slow_test)])
+def test_processes_get_the_client_as_an_argument(method, place):
+    (place["cwd"] / "workers.py").write_text(WORKERS)
+    done = subprocess.run([sys.executable, "workers.py", method], **place, capture_output=True, text=True, timeout=100)
     assert (done.returncode, done.stdout) == (0, "45\n"), done.stderr
 
 

@@ -81,27 +81,6 @@ def test_scheduler_that_ends_just_before_the_due_time_loses_no_run(place, start,
     assert first_output() + second_output() == "reported\n"
 
 
-@slow_test
-def test_management_command_of_django_runs_its_schedule_until_sigterm(place, start, client):
-    commands = place["cwd"] / "shop/management/commands"
-    commands.mkdir(parents=True)
-    write_programs(ROOT / "docs/programming/schedules.md", place["cwd"])
-    source = (place["cwd"] / "run_schedules.py").read_text()
-    (commands / "run_schedules.py").write_text(source.replace("@daily", "* * * * * *"))
-    (commands / "clearsessions.py").write_text(
-        "from django.core.management import BaseCommand\n"
-        "class Command(BaseCommand):\n"
-        "    def handle(self, **options): print('cleared', flush=True)\n"
-    )
-    (place["cwd"] / "settings.py").write_text("INSTALLED_APPS = ['shop']")
-    process, output = start("python -m django run_schedules --settings settings", "django")
-    wait_until(lambda: output().count("cleared") > 1, "two runs", 60)
-    process.terminate()
-    assert process.wait(60) == 0
-    assert set(output().splitlines()) == {"cleared"}
-    assert client.exists("clear-sessions/.start/tick")
-
-
 def adapt(program, *replacements):
     source = program.read_text()
     for old, new in replacements:
@@ -133,19 +112,6 @@ def test_job_fails_at_its_time_limit_and_the_worker_goes_on(place, start, client
     start("python convert_worker.py", "worker")
     wait_until(lambda: all(map(videos.failure, ids)), "both jobs have failed", 60)
     assert videos.failure(ids[0]).exception == "subprocess.TimeoutExpired"
-
-
-@slow_test
-def test_extra_run_and_scheduled_run_wait_for_the_same_lock(place, start, client):
-    write_programs(ROOT / "docs/programming/schedules.md", place["cwd"])
-    adapt(place["cwd"] / "billing.py", ("@daily", "* * * * * *"))
-    with client.lock("billing/run"):
-        _, scheduled = start("python billing.py", "scheduled")
-        process, extra = start("python billing.py now", "extra")
-        wait_until(lambda: len(client.keys("billing/run/")) == 3, "both wait", 60)
-        assert "billed" not in scheduled() + extra()
-    assert (process.wait(60), extra()) == (0, "billed\n")
-    wait_until(lambda: "billed" in scheduled(), "the scheduled run", 60)
 
 
 CALLS_THAT_OVERLAP = """

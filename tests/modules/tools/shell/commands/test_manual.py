@@ -40,8 +40,8 @@ def test_examples_in_the_help_are_valid_commands():
 
 def test_examples_in_the_manual_print_the_output_shown_there(run, capfd):
     text = (ROOT / "docs/programming/interactive-client.md").read_text(encoding="utf-8")
-    examples = re.findall(r"^\$ raftkv 127.0.0.1:50051 (.*)\n((?:(?!\$|```).*\n)*)", text, re.MULTILINE)
-    assert len(examples) > 5
+    examples = re.findall(r"^\$ raftkv (?:127.0.0.1:50051 )?(.*)\n((?:(?!\$|```).*\n)*)", text, re.MULTILINE)
+    assert len(examples) == text.count("\n$ raftkv ") > 0
     for command, shown in examples:
         printed = run(*shlex.split(command)).out.decode()
         assert printed + capfd.readouterr().out == shown
