@@ -1,4 +1,4 @@
-"""The commands of docs/operating/lost-majority.md and backup.md bring a cluster back."""
+"""The commands of docs/operating/troubleshooting.md and backup.md bring a cluster back."""
 
 import re
 
@@ -8,7 +8,7 @@ from tests.harness.hosts.manual import blocks
 from tests.harness.hosts.writer import Writer
 from tests.support.long_tests import long_test
 
-REPORT, FROM_SURVIVOR = blocks("lost-majority.md", "Recover the cluster")
+REPORT, FROM_SURVIVOR = blocks("troubleshooting.md", "Recover the cluster")
 STOP, FROM_BACKUP, SET_ASIDE, START = blocks("backup.md", "Restore a backup")
 
 

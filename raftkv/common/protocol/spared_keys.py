@@ -1,4 +1,4 @@
-"""The names by which an evicting quota recognizes keys that it must not evict. docs/operating/quotas.md lists them.
+"""The names by which an evicting quota recognizes keys that it must not evict. docs/operating/sizing.md lists them.
 
 These rules are part of the state machine: members would diverge if one changed. Don't add to them either. A name is
 only a guess at what a key is for, so DOCTOR and the adapters instead warn of task data under an evicting quota.

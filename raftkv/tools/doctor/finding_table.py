@@ -38,7 +38,7 @@ class Row(NamedTuple):
 
 GENERAL: Final[Mapping[str, Row]] = {
     "two_clusters": Row(
-        CRITICAL, Exit.FAILS, "[Another cluster](lost-majority.md#two-clusters) runs at a member's address"
+        CRITICAL, Exit.FAILS, "[Another cluster](troubleshooting.md#two-clusters) runs at a member's address"
     ),
     "refused": Row(
         CRITICAL,
@@ -48,11 +48,13 @@ GENERAL: Final[Mapping[str, Row]] = {
     ),
     "removed": Row(CRITICAL, Exit.FAILS, "Only removed members respond"),
     "wrong_address": Row(CRITICAL, Exit.FAILS, "A member's peer address was changed to its client port"),
-    "no_majority": Row(CRITICAL, Exit.FAILS, "[Too few members](lost-majority.md) respond and have their data"),
+    "no_majority": Row(
+        CRITICAL, Exit.FAILS, "[Too few members](troubleshooting.md#loss-of-a-majority) respond and have their data"
+    ),
     "not_founded": Row(
         CRITICAL,
         Exit.FAILS,
-        "The members have no data, and wait for [a founding member](lost-majority.md#members-with-empty-directories) "
+        "The members have no data, and wait for [a founding member](troubleshooting.md#members-with-empty-directories) "
         "or for [`raftkv init`](setup.md#founding-a-cluster-with-raftkv-init), or that command has not enabled "
         "authentication yet",
     ),
@@ -74,7 +76,7 @@ GENERAL: Final[Mapping[str, Row]] = {
     "state_differs": Row(
         CRITICAL,
         Exit.FAILS,
-        "A member's data [differs from that of the majority](disk-faults.md#a-member-differs-from-the-majority)",
+        "A member's data [differs from that of the majority](troubleshooting.md#a-member-differs-from-the-majority)",
     ),
     "state_disputed": Row(CRITICAL, Exit.FAILS, "The members' data differs, and no majority agrees"),
     "alarm": Row(CRITICAL, Exit.FAILS, "The alarm NOSPACE or CORRUPT is raised"),
@@ -82,13 +84,13 @@ GENERAL: Final[Mapping[str, Row]] = {
     "state_full": Row(
         WARNING,
         Exit.FAILS,
-        "The size of the data is close to [its limit](limits.md#the-limit-of-the-state)",
+        "The size of the data is close to [its limit](sizing.md#when-the-store-is-full)",
         other_level="critical at the limit",
     ),
     "quota_full": Row(
         WARNING,
         Exit.FAILS,
-        "A prefix is close to [its quota](quotas.md), and the quota cannot evict its keys",
+        "A prefix is close to [its quota](sizing.md#quotas), and the quota cannot evict its keys",
         other_level="critical at the limit",
     ),
     "limit_near": Row(
@@ -103,7 +105,7 @@ GENERAL: Final[Mapping[str, Row]] = {
     "task_data_evictable": Row(
         WARNING,
         Exit.FAILS,
-        "An evicting quota covers [data of Celery or of Django's tasks](quotas.md#what-eviction-spares)",
+        "An evicting quota covers [data of Celery or of Django's tasks](sizing.md#what-eviction-spares)",
     ),
     "certificate": Row(
         WARNING,
@@ -140,7 +142,7 @@ GENERAL: Final[Mapping[str, Row]] = {
     "force_ignored": Row(
         WARNING,
         Exit.FAILS,
-        "There is no leader, and a member has [ignored `--force-new-cluster`](lost-majority.md#with-raftkv-etcd)",
+        "There is no leader, and a member has [ignored `--force-new-cluster`](troubleshooting.md#force-new-cluster)",
     ),
     "unreachable": Row(WARNING, Exit.FAILS, "A member responds neither to `DOCTOR` nor to the leader"),
     "out_of_reach": Row(
@@ -153,30 +155,35 @@ GENERAL: Final[Mapping[str, Row]] = {
     "hung_disk": Row(
         WARNING,
         Exit.FAILS,
-        "A member has waited 5 s or more for [its disk](disk-faults.md#a-hung-disk)",
+        "A member has waited 5 s or more for [its disk](troubleshooting.md#a-slow-or-hung-disk)",
         other_level="critical if no leader can commit writes",
     ),
     "cut_off": Row(
         WARNING, Exit.FAILS, "A member responds to `DOCTOR`, but not to the leader, as in a network partition"
     ),
     "no_spare": Row(WARNING, Exit.FAILS, "The cluster has fewer than three voters, so it tolerates no failure"),
-    "wiped": Row(WARNING, Exit.FAILS, "A member has lost its data, and has not been [repaired](disk-faults.md) yet"),
+    "wiped": Row(
+        WARNING,
+        Exit.FAILS,
+        "A member has lost its data, and has not been [repaired](troubleshooting.md#disk-faults) yet",
+    ),
     "behind": Row(
         WARNING,
         Exit.FAILS,
-        "A member's replication lag exceeds 1,000 log entries, it [cannot catch up](sizing.md#disk) at the present "
-        "rate of writes, or it needs over 2 seconds to apply the entries that it has",
+        "A member's replication lag exceeds 1,000 log entries, it [cannot catch up](monitoring.md#replication-lag) "
+        "at the present rate of writes, or it needs over 2 seconds to apply the entries that it has",
     ),
     "directory_deleted": Row(
         CRITICAL,
         Exit.FAILS,
-        "A member's [data directory was deleted](disk-faults.md#a-deleted-directory), so its writes are not durable",
+        "A member's [data directory was deleted](troubleshooting.md#a-deleted-directory), so its writes are not "
+        "durable",
     ),
     "damaged_file": Row(
         WARNING,
         Exit.FAILS,
-        "A member has found [damaged files](disk-faults.md#checks-of-state-and-files) in the last hour, or still keeps "
-        "such files",
+        "A member has found [damaged files](troubleshooting.md#io-errors-and-corrupt-files) in the last hour, or "
+        "still keeps such files",
     ),
     "disk_full": Row(WARNING, Exit.FAILS, "A member's disk is nearly full"),
     "member_too_small": Row(
@@ -192,7 +199,7 @@ GENERAL: Final[Mapping[str, Row]] = {
     "history_short": Row(
         WARNING,
         Exit.FAILS,
-        "[The history](limits.md#the-history) is shorter than `HISTORY_RETENTION` because of its size limit",
+        "[The history](sizing.md#the-history) is shorter than `HISTORY_RETENTION` because of its size limit",
     ),
     "missing_packages": Row(WARNING, Exit.FAILS, "A node runs without some dependencies"),
     "pure_python": Row(WARNING, Exit.FAILS, "The package protobuf runs without its C extension, which is slow"),
@@ -294,7 +301,7 @@ FOR_PRODUCTION: Final[Mapping[str, Row]] = {
     "no_quota": Row(
         WARNING,
         Exit.FAILS,
-        "A user may write a range of keys that has no [quota](quotas.md)",
+        "A user may write a range of keys that has no [quota](sizing.md#quotas)",
         other_level="notice if clients may write all keys and there is no quota at all",
     ),
     "shared_machine": Row(

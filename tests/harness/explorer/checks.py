@@ -155,7 +155,7 @@ def _reaches(site: Site, one: Process, other: Process) -> bool:
 
 
 def recover(site: Site) -> None:
-    """Follow docs/operating/lost-majority.md until all founders are members of one cluster. Raises Violation."""
+    """Follow docs/operating/troubleshooting.md until all founders are members of one cluster. Raises Violation."""
     machines = site.machines[: len(site.founders)]
     for machine in site.machines:
         machine.has_force_flag = False

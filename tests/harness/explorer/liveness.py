@@ -1,6 +1,6 @@
 """Check 5: a majority with intact directories serves, whatever runs on the other machines, and whatever stays broken.
 
-So such members start, keep running and elect a leader. These are the exceptions, as in docs/operating/lost-majority.md:
+So such members start, keep running and elect a leader. The exceptions are those in docs/operating/troubleshooting.md:
 
 * A directory is intact only once it has its vote. A founder that has run from the start has it at the first write.
 * A forced or restored member does not begin while a cluster of the same origin runs.

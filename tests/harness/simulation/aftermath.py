@@ -1,7 +1,7 @@
 """The checks after a member that was rolled back has broken a promise, for example by voting for a leader that lacks
 an entry which it had acknowledged.
 
-No protocol can prevent the loss of a write then (docs/operating/disk-faults.md), and the invariants of Raft no longer
+No protocol can prevent the loss of a write then (docs/operating/guarantees.md), and the invariants of Raft no longer
 hold. What remains: a member never silently gives up an entry that it knows to be committed; one that objects keeps its
 data; and in the end, the members that still run have the same data. So a loss is reported if any member knows of it.
 """

@@ -34,7 +34,7 @@ _MOST_EVENTS_WITH_FAULTS = 4_000
 
 
 class Excuse(StrEnum):
-    """Where safety forbids progress. docs/operating/guarantees.md has the same list."""
+    """Where safety forbids progress. docs/operating/troubleshooting.md has the same list."""
 
     LATE_FOUNDER = "a founder that was silent before the first write has no vote yet"
     LOST_DATA = "a member that has lost data has no vote yet"

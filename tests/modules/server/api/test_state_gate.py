@@ -36,7 +36,7 @@ from tests.support.fake_host import FakeHost
 from tests.support.long_tests import slow_test, slow_variants
 from tests.support.processes import wait_until
 
-MANUAL = Path(__file__).parents[4] / "docs/operating/member-states.md"
+MANUAL = Path(__file__).parents[4] / "docs/operating/troubleshooting.md"
 ERRORS = {
     "behind": failures.NOT_CAUGHT_UP,
     "init": failures.NOT_FOUNDED,

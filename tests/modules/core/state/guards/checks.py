@@ -48,7 +48,7 @@ LONG_KEYS = {
 }
 """These replace transactions, which limit only the size of the whole request (docs/operating/settings.md)."""
 PASSED_QUOTAS = {Code.PUT_JOB_WITH_OPTIONS: NAME + TAKEN, Code.RETURN_JOB: NAME + FAILED}
-"""A quota on only this part of a queue does not limit it (docs/operating/quotas.md, Limits of quotas)."""
+"""A quota on only this part of a queue does not limit it (docs/operating/sizing.md, Quotas)."""
 
 
 def needs(operation, right, key):
