@@ -29,8 +29,8 @@ GROUPS = {
         core/raft/tracker/confirmation core/raft/tracker/delivery core/raft/tracker/disk_speed core/raft/tracker/lease
         core/raft/tracker/new_connections core/raft/tracker/own_delays core/raft/tracker/progress
         core/raft/tracker/quorum core/raft/tracker/quorum_first core/raft/tracker/timeout core/raft/types
-        core/replica/commit_times core/replica/inputs core/replica/inquirer core/replica/intake core/replica/replica
-        core/replica/snapshots
+        core/replica/commit_times core/replica/confirmation_tracker core/replica/inputs core/replica/intake
+        core/replica/replica core/replica/snapshots
         core/storage/commit_mark core/storage/durations core/storage/entry_cache core/storage/interface
         core/storage/log_index core/storage/segment_format core/storage/segmented_log core/storage/storage
         server/peers/confirmer server/peers/membership server/peers/registry server/peers/snapshot/protocol

@@ -115,7 +115,7 @@ class Program:
     def __init__(self, source: str, on_run: Callable[[], object] = lambda: None, is_simulated: bool = True) -> None:
         """Compile a solution. Raises SolutionError.
 
-        `on_run` is called before each run of a cluster, as a sign of life. If `is_simulated` is false, the solution's
+        `on_run` is called before each run of a cluster, as a heartbeat. If `is_simulated` is false, the solution's
         `print` works as usual, and its loops may be much longer.
         """
         self._limit = _MAX_ITERATIONS if is_simulated else _MAX_REAL_ITERATIONS

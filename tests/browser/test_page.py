@@ -6,7 +6,7 @@ from itertools import combinations, pairwise
 import pytest
 
 from raftkv.server.web.document import document
-from raftkv.server.web.moment import EVENT_KINDS
+from raftkv.server.web.observed import EVENT_KINDS
 from tests.browser.conftest import accept
 from tests.harness.browser.controls import click
 from tests.harness.browser.moments import event, log, member, moment, traffic

@@ -8,6 +8,8 @@ import pytest
 from tests.support.releases import LAST_RELEASE, ROOT, program_of, sources_of
 
 HARMLESS = {
+    "common/protocol/celery_jobs.py: _SIGN_OF_LIFE_KEY": "renamed to _HEARTBEAT_KEY, with the same value",
+    "common/protocol/requests.py: SIGN_OF_LIFE": "renamed to HEARTBEAT_LEASE, with the same value",
     "core/state/coordination/job_index.py: _ORDER_ITEM_BYTES": "only estimates the memory of a derived index",
     "common/protocol/key_ranges.py: LARGE_DELETION": "only decides about warnings; the state machine never used it",
     "common/protocol/versions.py: OLDEST_PEER_VERSION": "only decides which version a leader proposes without reports",

@@ -14,6 +14,7 @@ from tests.releases.test_constants import constants_of
 from tests.support.releases import LAST_RELEASE, ROOT, program_of, sources_of
 
 HARMLESS = {
+    "common/protocol/celery_jobs.py: is_sign_of_life 2dc14529": "renamed to has_heartbeat_lease",
     "common/protocol/key_ranges.py: quoted ee87499c": "the quotas use the released code, in quoting.py",
     "common/protocol/operations.py: OPERATIONS[Code.FINISH_JOB] 0d0f4b0b": "refused before version 12",
     "common/protocol/operations.py: OPERATIONS[Code.RETURN_JOB_BY_PREFIX] e6bab93e": "refused before version 12",
@@ -64,6 +65,7 @@ HARMLESS = {
     "core/state/coordination/queues.py: settle_orders 2bcb70b8": "deletes a result only from RESULTS_VERSION on",
     "core/state/entries.py: _GROUPED 7245e879": "only the leader reads it",
     "core/state/entries.py: decode_writes dd0d9234": "guards are malformed before GUARDS_VERSION, as in the release",
+    "core/state/etcd/leases.py: _is_bounded 6c25c14f": "calls has_heartbeat_lease, which was renamed",
     "core/state/etcd/transactions.py: _Transaction.run dfa3f45b": "only passes its puts to `delete_keys`",
     "core/state/etcd/writes.py: _FEW_KEYS 1c98e553": "only chooses between two ways to the same state",
     "core/state/etcd/writes.py: delete_keys 3158c911": "only tells `delete_all` which range stays empty",

@@ -30,16 +30,16 @@ _MAX_NAME_BYTES: Final = 255
 _ETA: Final = re.compile(rb'"eta": ?"([^"]{19,40})"')
 _HEADER_BYTES: Final = 32 << 10
 """The headers of a message follow its body, and lie within this many bytes of the message's end."""
-_SIGN_OF_LIFE_KEY: Final = re.compile(rb"bindings/.*/alive$|sent/[0-9a-f]{32}$")
+_HEARTBEAT_KEY: Final = re.compile(rb"bindings/.*/alive$|sent/[0-9a-f]{32}$")
 _SEARCHED_BYTES: Final = 1024
 """How much of a key's end is searched. A key of etcd's API may be as long as a request, and the time of a search can
 grow with the square of the length."""
 
 
-def is_sign_of_life(key: bytes) -> bool:
-    """Whether the key's lease is a sign of life: one that belongs to no client, and that each use renews
-    (client/keys/signs_of_life.py). A snapshot does not record a lease's kind, so only the key's name tells."""
-    return _SIGN_OF_LIFE_KEY.search(key, len(key) - _SEARCHED_BYTES) is not None
+def has_heartbeat_lease(key: bytes) -> bool:
+    """Whether the key has a heartbeat lease, which belongs to no client, and which each use renews
+    (client/keys/heartbeat_leases.py). A snapshot does not record a lease's kind, so only the key's name tells."""
+    return _HEARTBEAT_KEY.search(key, len(key) - _SEARCHED_BYTES) is not None
 
 
 def chord_counter_of(key: bytes) -> bytes:

@@ -68,8 +68,8 @@ NOT_RENEWED: Final = -1
 """In place of a time to live: the lease may exist, but its renewal was refused."""
 ENDS_WITH_KEYS: Final = b"ends with its keys"
 """Stored beside a grant whose lease is to end when it loses its last key."""
-SIGN_OF_LIFE: Final = b"sign of life"
-"""Stored beside the grant of a lease that client/keys/signs_of_life.py requests. The mark tells the leader which
+HEARTBEAT_LEASE: Final = b"sign of life"
+"""Stored beside the grant of a lease that client/keys/heartbeat_leases.py requests. The mark tells the leader which
 reserve of leases the grant may use. The state machine ignores it."""
 OF_USERS_RESERVE: Final = b"user's reserve"
 """Stored beside a grant that a follower has already admitted from its user's reserve of leases. The leader can't decide

@@ -223,8 +223,8 @@ class Call(Http2Stream):
         self._assembly: messages.Assembly | None = None
         """Set while a message is incomplete."""
         self._taken = 0
-        """The size of the latest frame, minus the bytes that the receiver has reported with `hold`. The window may be
-        extended by this number."""
+        """Bytes of the latest frame to return to the flow-control window. Those that the receiver keeps with `hold` are
+        returned later."""
         self._unreported = 0
         """Processed bytes that have not been reported to `http2.consumed` yet."""
         self._window_size = connection.stream_window

@@ -49,7 +49,7 @@ def can_store(member: Member, leader: Leader) -> bool:
     return is_quorum(member.configuration.voters, with_directories(member, leader, [member.id, *able]))
 
 
-def outlasts_silence(member: Member, leader: Leader) -> bool:
+def stays_without_quorum(member: Member, leader: Leader) -> bool:
     """Whether the leader stays although no quorum responds, because too few voters have directories to elect any."""
     voters = member.configuration.voters
     return (

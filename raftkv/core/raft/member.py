@@ -509,7 +509,7 @@ class Member:
         self._noted.clear()
 
     def report(self, kind: str, peer: int = 0, **details: Any) -> None:
-        """Report a rare event, for people who watch the cluster. `raftkv.server.web.moment` has the kinds."""
+        """Report a rare event, for people who watch the cluster. `raftkv.server.web.observed` has the kinds."""
         self.on_event(kind, peer, details)
 
     def vote_for(self, candidate: int) -> None:

@@ -1,8 +1,8 @@
 """Linearizable reads on the leader (dissertation, 6.4).
 
 With a valid lease, a read is served at once. Without one it needs ReadIndex: a quorum has to confirm the leader after
-the read has arrived. Usually the driver has got that confirmation already (replica/inquirer.py). If not, the read waits
-until a quorum has acknowledged a new round of requests.
+the read has arrived. Usually the driver has got that confirmation already (replica/confirmation_tracker.py). If not,
+the read waits until a quorum has acknowledged a new round of requests.
 """
 
 import math
@@ -52,7 +52,7 @@ def publish_read_quorum(member: Member, leader: Leader) -> None:
     }
     needed = quorum_size(voters) - (1 if member.id in voters else 0)
     known = member.read_quorum
-    if known is None or known.voters != trusted or known.needed != needed:  # a new object voids the open question
+    if known is None or known.voters != trusted or known.needed != needed:  # a new object cancels the open request
         member.read_quorum = ReadQuorum(member.current_term, trusted, needed)
 
 

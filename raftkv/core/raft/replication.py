@@ -501,7 +501,7 @@ def has_lost_quorum(member: Member, leader: Leader) -> bool:
     leader.has_quorum_until = (
         responded_at + member.election_timeout + (sync_seconds if synced_at > responded_at else 0.0)
     )
-    return member.now >= leader.has_quorum_until and not durability.outlasts_silence(member, leader)
+    return member.now >= leader.has_quorum_until and not durability.stays_without_quorum(member, leader)
 
 
 def use_configuration(member: Member, leader: Leader) -> None:

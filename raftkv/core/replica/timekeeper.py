@@ -69,7 +69,7 @@ class Timekeeper:
     def _is_due(self, leader: Leader, now: float) -> bool:
         if self._machine.applied_index < self._last.index:
             return False
-        # Each entry advances the quotas' work.
+        # Quotas make progress only when entries are applied, so keep proposing.
         if self._last.term != self._term_before or self._machine.quotas.has_work:
             return True
         waited = now - self._last_at

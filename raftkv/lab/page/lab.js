@@ -84,7 +84,7 @@ stageButtons.forEach((button, position) => (button.onclick = () => chooseStage(p
 
 let starting = null;
 
-/** The worker's response. It sends null before each run, as a sign of life. A worker that fails is discarded. */
+/** The worker's response. It sends null before each run, as a heartbeat. A worker that fails is discarded. */
 const ask = (worker, request, timeout) =>
   new Promise((resolve, reject) => {
     let timer;

@@ -13,7 +13,7 @@ from raftkv.lab.properties import names
 from raftkv.lab.story import Interval, Scene
 
 
-class Moment(NamedTuple):
+class Timestamp(NamedTuple):
     """The time of a scene."""
 
     true_ms: int
@@ -31,7 +31,7 @@ class Answer(NamedTuple):
 
 
 class LeaseTimeline:
-    def __init__(self, scenes: Sequence[Scene], moments: Sequence[Moment], index: int) -> None:
+    def __init__(self, scenes: Sequence[Scene], moments: Sequence[Timestamp], index: int) -> None:
         """In the last scene, a node answers a read without the committed entry `index`."""
         self._scenes = scenes
         self._moments = moments

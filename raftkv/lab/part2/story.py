@@ -9,7 +9,7 @@ from raftkv.lab.interface import FOLLOWER, Entry, Saved, is_entry
 from raftkv.lab.notation import show_value
 from raftkv.lab.part2.cluster import HEARTBEAT_MS, LEASES, RATES, SESSIONS, SNAPSHOTS, STAGES, Cluster
 from raftkv.lab.part2.interface import InstallSnapshot, Snapshot, copy_of
-from raftkv.lab.part2.lease_timeline import LeaseTimeline, Moment
+from raftkv.lab.part2.lease_timeline import LeaseTimeline, Timestamp
 from raftkv.lab.program import Program
 from raftkv.lab.properties import State, Violation
 
@@ -17,13 +17,13 @@ from raftkv.lab.properties import State, Violation
 class Story(first.Story, Cluster):
     def __init__(self, program: Program, stage: int, size: int) -> None:
         super().__init__(program, stage, size)
-        self._moments: list[Moment] = []
+        self._moments: list[Timestamp] = []
         """The time at which each scene begins."""
         self._altered_snapshots: dict[int, Snapshot] = {}
         """For each node, its snapshot as `on_apply` last left it after changing its state in place."""
 
     def take(self, step: Step) -> None:
-        self._moments.append(Moment(self.true_ms, {id: self.clock(id) for id in self.ids}))
+        self._moments.append(Timestamp(self.true_ms, {id: self.clock(id) for id in self.ids}))
         try:
             super().take(step)
         except Violation as violation:

@@ -18,7 +18,7 @@ from raftkv.server.services.auth.authorize import Authorization
 from raftkv.server.services.auth.callers import Caller
 from raftkv.server.services.auth.permissions import Permission
 from raftkv.server.services.failures import AUTH_ENABLED, PERMISSION_DENIED
-from raftkv.server.services.observation.subjects import DENIED, EXHAUSTED, kind_of_method
+from raftkv.server.services.observation.classify import DENIED, EXHAUSTED, kind_of_method
 from raftkv.server.services.server import Server
 
 
@@ -52,7 +52,7 @@ class Authenticator:
     def admit(self, call: Any) -> None:
         self._callers.admit(call)
 
-    def close_to_strangers(self, methods: Methods, prefix: str) -> None:
+    def close_to_untrusted_callers(self, methods: Methods, prefix: str) -> None:
         """Put `Callers.admit_observer` in front of the methods whose paths have this prefix."""
 
         def begin(serve: Callable[[Any], Receiver], call: Any) -> Receiver:

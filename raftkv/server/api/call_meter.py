@@ -14,10 +14,10 @@ from raftkv.common.rpc.errors import RpcError
 from raftkv.server.services.auth.callers import Caller
 from raftkv.server.services.auth.permissions import Permission
 from raftkv.server.services.failures import OPEN_MEMBERS
-from raftkv.server.services.observation import subjects
+from raftkv.server.services.observation import classify
+from raftkv.server.services.observation.classify import ADMINISTRATIVE, DENIED, FAILED, OK, OUTCOMES, READS
 from raftkv.server.services.observation.clients import Origin
 from raftkv.server.services.observation.request_log import REFUSED
-from raftkv.server.services.observation.subjects import ADMINISTRATIVE, DENIED, FAILED, OK, OUTCOMES, READS
 from raftkv.server.services.observation.traffic import SAMPLED, Traffic
 
 _HEADER: Final = HEADER.encode()
@@ -51,18 +51,18 @@ class CallMeter:
         self._call = call
         self._began = time.monotonic()
         self.kind = "alarm_list" if kind == "alarm" and not request.action else kind
-        self.key = subjects.key_of_request(request)
+        self.key = classify.key_of_request(request)
         self.request_bytes: int = 0 if request is None else request.ByteSize()
         self.change = request if self.kind in ADMINISTRATIVE else None
 
     def note_batch(self, batch: bytes, results: Sequence[Result]) -> None:
         """Log each administrative change in a batch. In all other respects, a batch counts as one request."""
-        if self.caller and has_any(codes_of(batch), subjects.MAY_ADMINISTER):
+        if self.caller and has_any(codes_of(batch), classify.MAY_ADMINISTER):
             client = self._traffic.clients.find(origin_of(self._call, self.caller.name))
             operations = decode_batch(batch).operations
-            for kind, operation, result in zip(subjects.kinds_of(operations), operations, results, strict=False):
+            for kind, operation, result in zip(classify.kinds_of(operations), operations, results, strict=False):
                 if kind in ADMINISTRATIVE and result.status in (Status.DONE, Status.NOT_DONE):
-                    self._traffic.note_change(client, kind, operation, subjects.outcome_of_change(kind, result.status))
+                    self._traffic.note_change(client, kind, operation, classify.outcome_of_change(kind, result.status))
 
     def end_with_call(self) -> None:
         if self._call.account.is_limited:
@@ -86,9 +86,9 @@ class CallMeter:
             client.reads += 1
         else:
             client.writes += 1
-        outcome = subjects.outcome_of(self.error) if self.error else outcome
+        outcome = classify.outcome_of(self.error) if self.error else outcome
         if outcome == DENIED and caller:
-            key = subjects.denied_key(caller, self.permissions) or key
+            key = classify.denied_key(caller, self.permissions) or key
         # Do not report this as a denial: a node's web page asks about all leases to find those that its user may read.
         if outcome == DENIED and kind == "lease_time_to_live":
             outcome = FAILED

@@ -70,7 +70,7 @@ class Apis:
         self.etcd = EtcdApi(server, authenticator, listener)
         self._health = register_health(listener.methods, listener.client_loop)
         register_reflection(listener.methods, listener.client_loop)
-        authenticator.close_to_strangers(listener.methods, "/grpc.reflection.")
+        authenticator.close_to_untrusted_callers(listener.methods, "/grpc.reflection.")
         self.relays = Relays(server, listener)
         listener.limit_other_streams()
         self.gate = StateGate(

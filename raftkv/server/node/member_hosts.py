@@ -1,4 +1,4 @@
-"""Keeps the members' IP addresses, which are trusted whatever TRUSTED_NETWORKS says (services/auth/strangers.py).
+"""Keeps the members' IP addresses, which are trusted whatever TRUSTED_NETWORKS says (services/auth/trust.py).
 
 Host names are resolved in the background: a lookup may hang, so no call waits for one. A failed lookup keeps the
 previous result, or an outage of the name server would split the cluster.
@@ -29,7 +29,7 @@ _PAUSE_S: Final = 1.0
 
 
 class MemberHosts:
-    """Implements `strangers.MemberHosts`, which is safe from any thread, and is a part of `Ticks`."""
+    """Implements `trust.MemberHosts`, which is safe from any thread, and is a part of `Ticks`."""
 
     def __init__(
         self,

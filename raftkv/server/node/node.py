@@ -66,7 +66,7 @@ from raftkv.server.peers.snapshot.protocol import IncomingSnapshot
 from raftkv.server.peers.snapshot.receiver import SnapshotReceiver
 from raftkv.server.peers.snapshot.sender import SnapshotSenders
 from raftkv.server.peers.transport.receiver import PeerCalls
-from raftkv.server.services.auth.strangers import Strangers
+from raftkv.server.services.auth.trust import TrustPolicy
 from raftkv.server.services.parts import Part
 from raftkv.server.services.server import Server
 from raftkv.server.waiting import BlockingCaller
@@ -189,7 +189,7 @@ class NodeRuntime:
         self._snapshots = SnapshotSenders(host, config.peer_timeout, log.info)
         self._sizer: Sizer = Sizer(config, storage, self._replica, host, self._receiver, self._file_system)
         limits = service_limits(config, memory_limit())
-        self._strangers = Strangers(
+        self._trust = TrustPolicy(
             parse_networks(config.trusted_networks),
             self._member_hosts,
             needs_certificates=bool(config.tls_cert and config.tls_ca) and config.client_certs == "auto",
@@ -208,7 +208,7 @@ class NodeRuntime:
             lambda: self._sizer.limits.fitted,
             # Free memory counts only with the default limit: one that the operator has set may rely on swap space.
             lambda: headroom.free_memory if limits.default_state_bytes else math.inf,
-            self._strangers,
+            self._trust,
         )
         self.listener: Listener = Listener(listening, sockets, pools, self.server, tls)
         self.confirmer: Confirmer = Confirmer(
@@ -257,7 +257,7 @@ class NodeRuntime:
             peer_calls=self._peer_calls,
             snapshots=self._snapshots,
             founding=self._founding,
-            strangers=self._strangers,
+            trust=self._trust,
         )
         self.host.monitor = self._monitor
 

@@ -1,8 +1,8 @@
 """Gets a leader's reads confirmed by a quorum, without a round of the replica.
 
-The `Inquirer` (core/replica/inquirer.py) decides whom to ask, and when to give up. This module gives it streams, a
-clock and a thread: the event loop that reads the clients' connections. When that loop has read all that has arrived, it
-sends one question for all new reads. It also reads the responses, and continues the reads.
+The `ConfirmationTracker` (core/replica/confirmation_tracker.py) decides whom to ask, and when to give up. This module
+gives it streams, a clock and a thread: the event loop that reads the clients' connections. When that loop has read all
+that has arrived, it sends one request for all new reads. It also reads the responses, and continues the reads.
 
 The streams exist only while reads need them. The first reads after a pause do not wait for them, but take a round of
 heartbeats.
@@ -20,7 +20,7 @@ from raftkv.common.rpc.transports import loop_stream_type
 from raftkv.common.system import clock
 from raftkv.core.raft.member import Member
 from raftkv.core.raft.tracker.confirmation import Confirmation, ReadQuorum
-from raftkv.core.replica.inquirer import Inquirer
+from raftkv.core.replica.confirmation_tracker import ConfirmationTracker
 from raftkv.server.peers.registry import PeerRegistry
 from raftkv.server.peers.transport.confirm_stream import ConfirmSender
 
@@ -50,9 +50,9 @@ class Confirmer:
         self._note_bug = note_bug
         self._stream_type = loop_stream_type(peers.membership.transport)
         """None if no streams may be opened: on grpcio, and after `close`."""
-        self._inquirer: Inquirer[Confirmed] = Inquirer(raft, self._ask)
+        self._tracker: ConfirmationTracker[Confirmed] = ConfirmationTracker(raft, self._ask)
         self._arrived: deque[Confirmed] = deque()
-        """The reads that the inquirer has not got yet."""
+        """The reads that the tracker has not got yet."""
         self._senders: dict[int, ConfirmSender] = {}
         self._reviewed: ReadQuorum | None = None
         """The quorum for which the streams were last checked."""
@@ -87,7 +87,7 @@ class Confirmer:
     def _advance(self) -> None:
         now = monotonic()
         arrived = self._arrived
-        inquirer = self._inquirer
+        tracker = self._tracker
         if arrived:
             self._unused_at = now + UNUSED_S
         if now >= self._review_at or self._raft.read_quorum is not self._reviewed or self._stream_type is None:
@@ -95,10 +95,10 @@ class Confirmer:
         refused: list[Confirmed] = []
         while arrived:
             read = arrived.popleft()
-            if refused or not inquirer.add(read):
+            if refused or not tracker.add(read):
                 refused.append(read)
-        settled = inquirer.advance(now)
-        self._loop.alarm_at = inquirer.deadline()
+        settled = tracker.advance(now)
+        self._loop.alarm_at = tracker.deadline()
         if refused:
             settled.append((refused, 0))
         if settled:
@@ -141,12 +141,12 @@ class Confirmer:
         self._senders[peer].ask(number)
 
     def _replied(self, peer: int, number: int, confirmation: Confirmation) -> None:
-        self._inquirer.receive(peer, number, confirmation)
+        self._tracker.receive(peer, number, confirmation)
         self._loop.alarm_at = 0.0
 
     def _changed(self, peer: int, is_connected: bool) -> None:
         if is_connected:
-            self._inquirer.connected(peer)
+            self._tracker.connected(peer)
         else:
-            self._inquirer.disconnected(peer)
+            self._tracker.disconnected(peer)
         self._loop.alarm_at = 0.0

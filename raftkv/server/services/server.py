@@ -25,9 +25,9 @@ from raftkv.server.services.admission.limits import ServiceLimits
 from raftkv.server.services.admission.states import ServingState, State
 from raftkv.server.services.admission.turns import Turns
 from raftkv.server.services.auth.callers import Callers
-from raftkv.server.services.auth.strangers import Strangers
 from raftkv.server.services.auth.token_exchange import TokenExchange
 from raftkv.server.services.auth.tokens import Tokens
+from raftkv.server.services.auth.trust import TrustPolicy
 from raftkv.server.services.coordination.locks import Locks
 from raftkv.server.services.coordination.queues import Queues
 from raftkv.server.services.coordination.waits import Waits
@@ -83,9 +83,9 @@ class Server:
         pending_handshakes: Callable[[], int] = lambda: 0,
         fitted: Callable[[], FittedLimits] = FittedLimits,
         free_memory: Callable[[], float] = lambda: math.inf,
-        strangers: Strangers | None = None,
+        trust: TrustPolicy | None = None,
     ) -> None:
-        """For `needs_proof` and `strangers` see `Callers`. `profile` is this member's profile. `fitted` returns the
+        """For `needs_proof` and `trust` see `Callers`. `profile` is this member's profile. `fitted` returns the
         limits that fit the members' machines, as far as this member knows them. For `free_memory` see
         `ResponseBudget`."""
         self.host = host
@@ -98,9 +98,7 @@ class Server:
         )
         machine = self._machine = host.state
         self.tokens = Tokens(lambda: machine.auth, ttl=limits.token_ttl)
-        self.callers = Callers(
-            machine, self.tokens.user_of, needs_proof, limits.cert_login, limits.needs_init, strangers
-        )
+        self.callers = Callers(machine, self.tokens.user_of, needs_proof, limits.cert_login, limits.needs_init, trust)
         self.link = LeaderLink(
             lambda: host.membership.all_addresses_of(host.status().leader_id),
             self._connect,

@@ -13,7 +13,7 @@ from html import escape
 from importlib import resources
 from typing import Any, Final, Literal
 
-from raftkv.server.web.moment import CONFIGURATION_CHANGES, EVENT_KINDS
+from raftkv.server.web.observed import CONFIGURATION_CHANGES, EVENT_KINDS
 from raftkv.server.web.paper import explanations
 
 type Kind = Literal["node", "playground", "recording"]

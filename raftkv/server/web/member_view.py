@@ -12,7 +12,7 @@ from raftkv.core.raft.log import Log
 from raftkv.core.raft.member import Candidate, Leader, PreCandidate, Role
 from raftkv.core.raft.tracker.progress import ProgressState
 from raftkv.core.replica.replica import Replica, ReplicaStatus
-from raftkv.server.web.moment import FollowerProgress, ObservedMember
+from raftkv.server.web.observed import FollowerProgress, ObservedMember
 from raftkv.server.web.recorder import RecordedEvent, Recorder
 
 if TYPE_CHECKING:

@@ -1,6 +1,6 @@
-"""Asks each member for its state and latest events, and merges the responses into a `Moment` of the cluster.
+"""Asks each member for its state and latest events, and merges the responses into an `ObservedCluster` of the cluster.
 
-An `Observer` sends each member a few requests per second, regardless of the number of callers of `moment`. It stops
+An `Observer` sends each member a few requests per second, regardless of the number of callers of `observe`. It stops
 some seconds after the last call. A member that is slow, paused or dead does not delay the view of the others.
 """
 
@@ -22,7 +22,7 @@ from raftkv.common.system import timed_waits
 from raftkv.common.system.clock import now as read_clock
 from raftkv.common.system.threads import new_thread
 from raftkv.server.web.member_view import MemberView
-from raftkv.server.web.moment import ATTENTION_S, Moment, ObservedEvent, ObservedLog, ObservedMember, Traffic
+from raftkv.server.web.observed import ATTENTION_S, ObservedCluster, ObservedEvent, ObservedLog, ObservedMember, Traffic
 from raftkv.wire.raft_pb2 import StatusReply, StatusRequest, ViewRequest
 
 INTERVAL_S: Final = 0.25
@@ -31,7 +31,7 @@ TIMEOUT_S: Final = 1.0
 """A member is shown as unreachable if it has not responded after this time plus twice the duration of its last call."""
 _LONGEST_CALL_S: Final = 2.0
 _FIRST_S: Final = 0.5
-"""How long the first call of `moment` waits for all members, by default."""
+"""How long the first call of `observe` waits for all members, by default."""
 _MAX_EVENTS: Final = 2000
 _MAX_TRAFFIC: Final = 2000
 _DRIFT: Final = 0.001
@@ -69,7 +69,7 @@ class _MemberRecord:
 
 
 class Observer:
-    """Polls the members in the background while `moment` is being called. Safe from any thread."""
+    """Polls the members in the background while `observe` is being called. Safe from any thread."""
 
     def __init__(self, members: Callable[[], Mapping[int, str]], ask: Ask) -> None:
         """`members` returns the addresses of the members to ask, by id."""
@@ -91,12 +91,14 @@ class Observer:
     def close(self) -> None:
         self._closed.set()
 
-    def moment(self, run: str = "", after: int = 0, since: float | None = None, timeout: float = _FIRST_S) -> Moment:
+    def observe(
+        self, run: str = "", after: int = 0, since: float | None = None, timeout: float = _FIRST_S
+    ) -> ObservedCluster:
         """Return the latest known state of the cluster, with the events and traffic that the caller lacks.
 
-        `run` and `since` are the `run` and the `time` of the caller's last `Moment`, and `after` is the number of its
-        last event. The first call, and the first after the observer has stopped, waits at most `timeout` seconds for
-        the members.
+        `run` and `since` are the `run` and the `time` of the caller's last `ObservedCluster`, and `after` is the number
+        of its last event. The first call, and the first after the observer has stopped, waits at most `timeout` seconds
+        for the members.
         """
         with self._changed:
             self._wanted_until = read_clock() + ATTENTION_S
@@ -109,7 +111,7 @@ class Observer:
             self._changed.wait_for(lambda: all(known.is_settled for known in self._known.values()), timeout)
             return self._show(after if run == self._run else 0, since)
 
-    def _show(self, after: int, since: float | None) -> Moment:
+    def _show(self, after: int, since: float | None) -> ObservedCluster:
         now = read_clock()
         for event in sorted(self._new_events, key=lambda event: event["time"]):
             self._last_number += 1
@@ -117,7 +119,7 @@ class Observer:
             self._events.append(event)
         self._new_events.clear()
         begin = now - INTERVAL_S if since is None else since
-        return Moment(
+        return ObservedCluster(
             run=self._run,
             time=now,
             members=[_aged(known.member, now - known.seen_at) for _, known in sorted(self._known.items())],
@@ -239,7 +241,7 @@ class Observer:
 
 
 def parse_query(query: str) -> tuple[str, int, float | None]:
-    """The arguments of `Observer.moment` in a request for /raft.json. Raises ValueError."""
+    """The arguments of `Observer.observe` in a request for /raft.json. Raises ValueError."""
     asked = dict(parse_qsl(query))
     if (after := int(asked.get("after", 0))) < 0:
         raise ValueError(after)

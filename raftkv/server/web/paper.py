@@ -71,7 +71,7 @@ EVENTS: Final = {
     "fault": _Explained(("Persistent state", "Crashed followers")),
     "violation": _Explained(("Election Safety", "Log Matching", "Leader Completeness", "State Machine Safety")),
 }
-"""Kind of event (`EVENT_KINDS` in moment.py) -> the rules and functions that explain it."""
+"""Kind of event (`EVENT_KINDS` in observed.py) -> the rules and functions that explain it."""
 
 
 class SourceExcerpt(TypedDict):

@@ -21,7 +21,7 @@ from raftkv.core.raft.messages import (
     TimeoutNowReply,
 )
 from raftkv.core.replica.replica import Replica
-from raftkv.server.web.moment import ATTENTION_S
+from raftkv.server.web.observed import ATTENTION_S
 
 MAX_EVENTS: Final = 200
 """How many events a member remembers."""
@@ -33,14 +33,14 @@ class RecordedEvent(NamedTuple):
     time: float
     """When the event happened, by the node's monotonic clock (system/clock.py)."""
     kind: str
-    """One of moment.EVENT_KINDS."""
+    """One of observed.EVENT_KINDS."""
     term: int
     peer: int
     details: dict[str, Any]
 
 
 class Flow(NamedTuple):
-    """Messages that are counted together. The fields have the same meaning as in `moment.Traffic`."""
+    """Messages that are counted together. The fields have the same meaning as in `observed.Traffic`."""
 
     recipient: int
     kind: str
@@ -103,7 +103,7 @@ class Recorder:
 
 
 def describe(message: Message) -> tuple[str, int, bool]:
-    """Return a message's kind as in `moment.Traffic`, how many entries it has, and whether it refuses something."""
+    """Return a message's kind as in `observed.Traffic`, how many entries it has, and whether it refuses something."""
     match message:
         case AppendEntries():
             return "entries" if message.entries else "heartbeat", len(message.entries), False

@@ -24,7 +24,7 @@ class ServiceManager:
         self._address = "\0" + address[1:] if address.startswith("@") else address
         is_watched = environment.get("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
         self._limit = float(environment.get("WATCHDOG_USEC") or 0) / 1e6 if is_watched else 0.0
-        """The watchdog's timeout: the service manager restarts a node that has sent no sign of life for this many
+        """The watchdog's timeout: the service manager restarts a node that has sent no heartbeat for this many
         seconds. 0 if there is no watchdog."""
 
     def tell(self, state: str) -> None:
@@ -38,7 +38,7 @@ class ServiceManager:
             log.warning("the service manager can't be told %s: %s", state.partition("\n")[0], error.strerror or error)
 
     def watch(self, responds: Callable[[float], bool]) -> None:
-        """Call `responds` regularly from now on, and send a sign of life each time it returns True. Its argument is a
+        """Call `responds` regularly from now on, and send a heartbeat each time it returns True. Its argument is a
         timeout in seconds."""
         if self._limit and self._address:
             new_thread("watchdog", self._watch, responds).start()
@@ -49,5 +49,5 @@ class ServiceManager:
             if responds(interval):
                 self.tell("WATCHDOG=1")
             else:
-                log.error("the node did not respond within %g s, so the service manager gets no sign of life", interval)
+                log.error("the node did not respond within %g s, so the service manager gets no heartbeat", interval)
             time.sleep(interval)

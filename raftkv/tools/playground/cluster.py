@@ -28,7 +28,7 @@ from raftkv.core.replica.inputs import (
 from raftkv.core.state.text_commands import is_word
 from raftkv.core.storage.interface import Identity
 from raftkv.core.storage.memory import MemoryStorage
-from raftkv.server.web.moment import ObservedEvent
+from raftkv.server.web.observed import ObservedEvent
 from raftkv.tools.playground.actions import ActionError
 from raftkv.tools.playground.edited_code import node_class
 from raftkv.tools.playground.network import Flight, Network

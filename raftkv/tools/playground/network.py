@@ -8,7 +8,7 @@ from random import Random
 from typing import Any, Final
 
 from raftkv.core.raft.messages import AppendEntries, Message
-from raftkv.server.web.moment import Traffic
+from raftkv.server.web.observed import Traffic
 from raftkv.server.web.recorder import describe
 from raftkv.tools.playground.labels import fields_of, title_of
 

@@ -109,9 +109,10 @@ class PlaygroundSession:
         self._horizon_ms = max(self._horizon_ms, run.cluster.now_ms)
 
     def view(self, run: str = "", after: int = 0, since: float | None = None) -> dict[str, Any]:
-        """Return the state of the cluster (a `Moment`), the learner's changes to it, and the progress of the lesson.
+        """Return the state of the cluster (an `ObservedCluster`), the learner's changes to it, and the progress of the
+        lesson.
 
-        The arguments say what the caller already has (see `Observer.moment`).
+        The arguments say what the caller already has (see `Observer.observe`).
         """
         self._catch_up()
         cluster = self._run.cluster

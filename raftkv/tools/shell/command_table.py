@@ -54,7 +54,7 @@ from raftkv.tools.shell.commands.transactions import transact
 from raftkv.tools.shell.commands.users import add_password, authentication, role, user
 from raftkv.tools.shell.help_texts import DETAILS, Details, as_text
 from raftkv.tools.shell.responses import Value
-from raftkv.tools.shell.top.live import ObservedCluster
+from raftkv.tools.shell.top.live import ClusterObserver
 from raftkv.tools.subcommands import TOOLS, TOOLS_BY_TASK
 
 
@@ -62,7 +62,7 @@ from raftkv.tools.subcommands import TOOLS, TOOLS_BY_TASK
 class Command:
     usage: str
     does: str
-    run: Callable[..., Value | Iterator[Value] | Held | ObservedCluster]
+    run: Callable[..., Value | Iterator[Value] | Held | ClusterObserver]
     """Called with the client, the words as bytes, and the options. If it returns an iterator, each item is a response,
     until Ctrl-C."""
     words: tuple[int, int]
@@ -414,7 +414,7 @@ COMMANDS: Final = {
         Command(
             "TOP [--once]",
             "watch the members, their logs and elections; q quits",
-            ObservedCluster,
+            ClusterObserver,
             (0, 0),
             options={"once": None},
         ),

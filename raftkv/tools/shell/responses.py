@@ -14,7 +14,7 @@ __lazy_modules__ = [
     "raftkv.client.watches.feed",
     "raftkv.common.protocol.json_fields",
     "raftkv.common.protocol.schedule_records",
-    "raftkv.server.web.moment",
+    "raftkv.server.web.observed",
     "raftkv.tools.doctor.applications",
     "raftkv.tools.doctor.client_load",
     "raftkv.tools.doctor.report",
@@ -53,7 +53,7 @@ from raftkv.common.protocol.schedule_records import BEAT, EVERY, OVERDUE, UNKNOW
 from raftkv.common.system.control_characters import CONTROL
 from raftkv.common.system.packages import falls_back
 from raftkv.common.system.units import show_bytes
-from raftkv.server.web.moment import Moment
+from raftkv.server.web.observed import ObservedCluster
 from raftkv.tools.console.streams import is_terminal
 from raftkv.tools.console.words import QUOTES, needs_quotes, printable, quoted, to_bytes, to_text
 from raftkv.tools.doctor.applications import show_age, show_hold
@@ -194,7 +194,7 @@ type Value = (
     | Report
     | Usage
     | ClientList
-    | Moment
+    | ObservedCluster
     | Sequence[Row]
     | None
 )

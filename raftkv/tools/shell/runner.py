@@ -31,7 +31,7 @@ from raftkv.tools.shell.command_table import COMMANDS, ParsedCommand, note, pars
 from raftkv.tools.shell.commands.programs import STOP_SIGNALS, Held, caught, interrupted_by, run_program, status_of
 from raftkv.tools.shell.lab_cluster import LabCluster, find_lab
 from raftkv.tools.shell.responses import ExitStatus, JsonPrinter, TextPrinter, Value, has_reader, notify
-from raftkv.tools.shell.top.live import ObservedCluster
+from raftkv.tools.shell.top.live import ClusterObserver
 
 _SLOW_S: Final = 1.0
 """How long a call may take before the terminal shows why it waits, and how often that text is updated."""
@@ -78,7 +78,7 @@ class Shell:
         a member.
         """
         request: ParsedCommand | None = None
-        value: Value | Iterator[Value] | Held | ObservedCluster = None
+        value: Value | Iterator[Value] | Held | ClusterObserver = None
         try:
             request = parse(line)
             if request is not None and request.command.name != "EXIT":
@@ -98,7 +98,7 @@ class Shell:
                     self.call(self._print_each, value, meanwhile=self._check_output, signals=signals)
                 elif isinstance(value, Held):
                     self._run_program(value, program_input)
-                elif isinstance(value, ObservedCluster):
+                elif isinstance(value, ClusterObserver):
                     self._show(value)
                 else:
                     self._respond(name, value)
@@ -113,7 +113,7 @@ class Shell:
                 by = "a signal" if interruption.args and interruption.args != (INTERRUPTED,) else "Ctrl-C"
                 self._fail(_interrupted(request, interruption.__cause__, by), line, request)
             raise
-        if learn and request is not None and not isinstance(value, Iterator | Held | ObservedCluster):
+        if learn and request is not None and not isinstance(value, Iterator | Held | ClusterObserver):
             learn(request, value)
         return request
 
@@ -206,10 +206,10 @@ class Shell:
         if not has_reader(self._out):
             raise BrokenPipeError
 
-    def _show(self, cluster: ObservedCluster) -> None:
+    def _show(self, cluster: ClusterObserver) -> None:
         with closing(cluster):
             if cluster.once or isinstance(self._printer, JsonPrinter) or not is_terminal(self._out):
-                self._printer.value(self.call(lambda _: cluster.moment()))
+                self._printer.value(self.call(lambda _: cluster.observe()))
             else:
                 cluster.show(self._out)
 

@@ -1,8 +1,8 @@
-"""Made-up states of a cluster (`Moment`, raftkv/server/web/moment.py), as a server sends them to the page."""
+"""Made-up states of a cluster (raftkv/server/web/observed.py), as a server sends them to the page."""
 
 from typing import Any
 
-from raftkv.server.web.moment import Moment, ObservedEvent, ObservedLog, ObservedMember, Traffic
+from raftkv.server.web.observed import ObservedCluster, ObservedEvent, ObservedLog, ObservedMember, Traffic
 
 
 def log(last: int, terms: list[tuple[int, int]], committed: int | None = None, **changes: Any) -> ObservedLog:
@@ -58,5 +58,5 @@ def moment(
     members: list[ObservedMember],
     events: list[ObservedEvent] | None = None,
     messages: list[Traffic] | None = None,
-) -> Moment:
+) -> ObservedCluster:
     return {"run": "a", "time": time, "members": members, "events": events or [], "traffic": messages or []}

@@ -10,9 +10,9 @@ _READS = "core/raft/reads.py"
 _REPLICATION = "core/raft/replication.py"
 _MEMBER = "core/raft/member.py"
 _CONFIRMATION = "core/raft/tracker/confirmation.py"
-_INQUIRER = "core/replica/inquirer.py"
+_TRACKER = "core/replica/confirmation_tracker.py"
 _CONFIRMING = ("tests/modules/core/raft/test_confirmations.py",)
-_INQUIRING = ("tests/modules/core/replica/test_inquirer.py",)
+_TRACKER_TESTS = ("tests/modules/core/replica/test_confirmation_tracker.py",)
 _WALL_CLOCK = ("tests/modules/core/replica/test_wall_clock.py",)
 _RULES = (
     "tests/modules/core/raft/test_leader_lease.py",
@@ -365,8 +365,8 @@ READS = [
     ),
     Mutant(
         "a confirmation needs no quorum",
-        (Patch(_INQUIRER, "_Question.missing", "self.quorum.needed - len(self.confirmed_by)", "0"),),
-        _INQUIRING,
+        (Patch(_TRACKER, "_OpenRequest.missing", "self.quorum.needed - len(self.confirmed_by)", "0"),),
+        _TRACKER_TESTS,
         (2_100_002, 2_100_019),
     ),
     Mutant(
@@ -376,9 +376,9 @@ READS = [
         (2_100_019, 2_100_034),
     ),
     Mutant(
-        "a confirmation counts the response to an earlier question",
-        (Patch(_INQUIRER, "Inquirer.receive", "number == question.number", "number <= question.number"),),
-        _INQUIRING,
+        "a confirmation counts the response to an earlier request",
+        (Patch(_TRACKER, "ConfirmationTracker.receive", "number == request.number", "number <= request.number"),),
+        _TRACKER_TESTS,
         (2_100_019, 2_100_034),
     ),
     Mutant(
@@ -434,12 +434,12 @@ READS = [
         "a confirmation counts after the voters have changed",
         (
             Patch(
-                _INQUIRER,
-                "Inquirer._pursue",
-                "if question.quorum is not self._raft.read_quorum:\n    return 0\nif question.missing <= 0:",
-                "if question.missing <= 0:",
+                _TRACKER,
+                "ConfirmationTracker._pursue",
+                "if request.quorum is not self._raft.read_quorum:\n    return 0\nif request.missing <= 0:",
+                "if request.missing <= 0:",
             ),
         ),
-        _INQUIRING,
+        _TRACKER_TESTS,
     ),
 ]

@@ -1,4 +1,4 @@
-"""The links on which a simulated leader gets its reads confirmed. The real `Inquirer` makes all decisions.
+"""The links on which a simulated leader gets its reads confirmed. The real `ConfirmationTracker` makes all decisions.
 
 Questions and responses are packets, so they are lost, delayed, repeated and replayed like all others.
 """
@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
-from raftkv.core.replica.inquirer import Inquirer
+from raftkv.core.replica.confirmation_tracker import ConfirmationTracker
 from tests.harness.simulation.calls import Question, Reply
 from tests.harness.simulation.network import Network
 from tests.harness.simulation.plan import Plan
@@ -36,7 +36,9 @@ class Confirmations:
         self._has_links = rng.random() < 0.9
         """If not, it is like a node on grpcio: it neither asks nor responds."""
         # A node's connections end with its process, but here the responses to an earlier one can still arrive.
-        self._inquirer: Inquirer[Confirmed] = Inquirer(self._raft, self._ask, last_number=rng.getrandbits(40))
+        self._tracker: ConfirmationTracker[Confirmed] = ConfirmationTracker(
+            self._raft, self._ask, last_number=rng.getrandbits(40)
+        )
         self._links: set[int] = set()
         """The peers to which it is connected, or connecting."""
         self._wake_at = math.inf
@@ -49,15 +51,15 @@ class Confirmations:
             return False
         for peer in sorted(quorum.voters.keys() - self._links):
             self._links.add(peer)
-            self._member.later(self._plan.network_delay, partial(self._inquirer.connected, peer))
-        if not self._inquirer.add(confirmed):
+            self._member.later(self._plan.network_delay, partial(self._tracker.connected, peer))
+        if not self._tracker.add(confirmed):
             return False
         self._set_timer()
         return True
 
     def receive(self, source: str, packet: Question | Reply) -> None:
         if isinstance(packet, Reply):
-            self._inquirer.receive(packet.sender, packet.number, packet.confirmation)
+            self._tracker.receive(packet.sender, packet.number, packet.confirmation)
             self._set_timer()
         elif self._has_links:
             reply = Reply(self._member.id, packet.number, self._raft.confirmation())
@@ -65,14 +67,14 @@ class Confirmations:
 
     def lost(self, question: Question) -> None:
         self._links.discard(question.recipient)
-        self._inquirer.disconnected(question.recipient)
+        self._tracker.disconnected(question.recipient)
         self._set_timer()
 
     def _ask(self, peer: int, number: int) -> None:
         self._network.send(self._member.name, f"n{peer}", Question(peer, number))
 
     def _set_timer(self) -> None:
-        wake_at = max(self._member.clock.true_time(self._inquirer.deadline()), self._world.now)
+        wake_at = max(self._member.clock.true_time(self._tracker.deadline()), self._world.now)
         if wake_at < self._wake_at:
             self._wake_at = wake_at
             self._world.at(wake_at, self._wake, wake_at)
@@ -84,7 +86,7 @@ class Confirmations:
 
     def _advance(self) -> None:
         self._wake_at = math.inf
-        for reads, term in self._inquirer.advance(self._member.clock.read()):
+        for reads, term in self._tracker.advance(self._member.clock.read()):
             self._member.count("messages", "questions that a quorum confirms" if term else "questions that fail")
             for confirmed in reads:
                 self._member.later(0.0, partial(confirmed, term))

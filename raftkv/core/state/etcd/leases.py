@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from raftkv.common.protocol.celery_jobs import is_sign_of_life
+from raftkv.common.protocol.celery_jobs import has_heartbeat_lease
 from raftkv.core.state.auth.lease_rights import Allows, LeaseRights, allows_all
 from raftkv.core.state.deadlines.index import DeadlineIndex
 
@@ -165,7 +165,7 @@ class Leases(dict[int, LeaseRecord]):
 
 
 def _is_bounded(lease: LeaseRecord, key: bytes) -> bool:
-    return lease.ends_with_keys or is_sign_of_life(key)
+    return lease.ends_with_keys or has_heartbeat_lease(key)
 
 
 def encode_renewals(ids: Sequence[int]) -> bytes:

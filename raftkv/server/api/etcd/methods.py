@@ -14,7 +14,7 @@ from raftkv.server.services.auth.authorize import Authorization, serve_authorize
 from raftkv.server.services.auth.callers import Caller
 from raftkv.server.services.auth.permissions import permissions_of
 from raftkv.server.services.methods import Method, Pending, Respond, serve
-from raftkv.server.services.observation.subjects import kind_of_method
+from raftkv.server.services.observation.classify import kind_of_method
 from raftkv.server.services.server import Server
 
 RANGE_STREAM: Final = "/etcdserverpb.KV/RangeStream"

@@ -11,7 +11,7 @@ from raftkv.core.storage.durations import Durations
 
 type Series = float | Mapping[str, float]
 """A single value, or a value for each result of `labels`."""
-type Subjects = Mapping[str, Sequence[KeyRange]]
+type KeyRanges = Mapping[str, Sequence[KeyRange]]
 """A result of `labels` -> the keys that its series describes. A series that is not listed describes all keys."""
 
 
@@ -23,33 +23,33 @@ class Metric(NamedTuple):
     samples: Mapping[str, float]
     """The value of each sample. The key is the text that follows the metric's name in the sample's line, such as its
     labels."""
-    subjects: Subjects | None = None
+    key_ranges: KeyRanges | None = None
     """None if the metric describes no application's keys, so that every caller may see it."""
 
 
-def metric(name: str, series: Series, subjects: Subjects | None = None) -> Metric:
+def metric(name: str, series: Series, key_ranges: KeyRanges | None = None) -> Metric:
     """Give a declared metric its present values. Raises KeyError if the name is unknown."""
     row = METRICS[name]
-    return Metric(name, row.kind, row.help, series if isinstance(series, Mapping) else {"": series}, subjects)
+    return Metric(name, row.kind, row.help, series if isinstance(series, Mapping) else {"": series}, key_ranges)
 
 
 def readable(metrics: Iterable[Metric], rights: Rights) -> Iterator[Metric]:
     """Yield the metrics without the series that describe keys which these rights do not allow to read."""
     for each in metrics:
-        if each.subjects is None:
+        if each.key_ranges is None:
             yield each
             continue
         samples = {
             label: value
             for label, value in each.samples.items()
-            if all(rights.may_read(*keys) for keys in each.subjects.get(label, [ALL_KEYS]))
+            if all(rights.may_read(*keys) for keys in each.key_ranges.get(label, [ALL_KEYS]))
         }
         yield each._replace(samples=samples)
 
 
 def private_names(metrics: Iterable[Metric]) -> set[str]:
     """Return the names of the metrics of which `readable` shows no series to a caller without rights."""
-    return {each.name for each in metrics if each.subjects is not None}
+    return {each.name for each in metrics if each.key_ranges is not None}
 
 
 def histogram(name: str, series: Durations | Mapping[str, Durations]) -> Metric:

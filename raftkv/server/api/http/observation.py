@@ -1,7 +1,7 @@
 """Shows Raft at work: the page / and its data, such as /raft.json and /doctor.json.
 
-The data are a `Moment`: what can be seen of the cluster at one time (raftkv/server/web/moment.py). A member that gets a
-request for /raft.json asks the other members for their state. The page reads keys through the JSON gateway.
+The data are an `ObservedCluster`: what can be seen of the cluster at one time (raftkv/server/web/observed.py). A member
+that gets a request for /raft.json asks the other members for their state. The page reads keys through the JSON gateway.
 
 The member asks at most four times a second, and only while requests arrive. To get only new events from /raft.json, a
 program adds two query parameters: `run` from the previous response, and `after` with the number of its last event. To
@@ -111,10 +111,10 @@ class Observation:
             return
 
         def respond() -> None:
-            moment = self._observer.moment(*asked)
-            response.respond(200, _as_json(moment), headers=headers)
+            observed = self._observer.observe(*asked)
+            response.respond(200, _as_json(observed), headers=headers)
 
-        self._respond_later(response, respond)  # `moment` may wait for the other members
+        self._respond_later(response, respond)  # `observe` may wait for the other members
 
     def _respond_with(self, response: Response, encode: Callable[[Any], bytes], outcome: object) -> None:
         def respond() -> None:

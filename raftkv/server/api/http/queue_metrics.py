@@ -79,7 +79,7 @@ def read_outcomes(server: Server, named: int, names: list[bytes]) -> tuple[dict[
 class _Figures:
     """The values of one label, which may stand for many queues."""
 
-    subject: list[KeyRange] = field(default_factory=list)
+    key_ranges: list[KeyRange] = field(default_factory=list)
     """The keys of these queues."""
     names: list[bytes] = field(default_factory=list)
     """The queues that are named by this label."""
@@ -96,7 +96,7 @@ class _Figures:
     def add_named(self, queue: wire.QueuesResponse.Queue) -> None:
         self._add(queue)
         self.names.append(queue.name)
-        self.subject.append(bounds(queue.name))
+        self.key_ranges.append(bounds(queue.name))
         self.overdue_ms = max(self.overdue_ms, queue.health.overdue_ms)
         self.running_limit += queue.running_limit
         self.rate_limit += queue.rate_limit
@@ -134,7 +134,7 @@ def _figures_by_label(readings: Iterable[QueueReading], named: int) -> dict[str,
     for *_, queue in sorted(candidates, reverse=True):
         figures[queue.name.decode(errors="backslashreplace")].add_named(queue)
     if OTHERS in figures:
-        figures[OTHERS].subject = [ALL_KEYS]
+        figures[OTHERS].key_ranges = [ALL_KEYS]
     return figures
 
 
@@ -156,23 +156,25 @@ def of_queues(readings: Iterable[QueueReading], named: int, read: ReadOutcomes) 
     """Return the metrics of the queues. The `named` long-lived queues with the most jobs get labels of their own. All
     other queues share one label, so that alerts miss no queue."""
     figures = _figures_by_label(readings, named)
-    subjects = {labels(queue=name): each.subject for name, each in figures.items()}
-    subjects |= {labels(queue=name, state=state): each.subject for name, each in figures.items() for state in _STATES}
+    key_ranges = {labels(queue=name): each.key_ranges for name, each in figures.items()}
+    key_ranges |= {
+        labels(queue=name, state=state): each.key_ranges for name, each in figures.items() for state in _STATES
+    }
 
     def by_queue(metric_name: str, figure: Callable[[_Figures], float]) -> Metric:
-        return metric(metric_name, {labels(queue=name): figure(each) for name, each in figures.items()}, subjects)
+        return metric(metric_name, {labels(queue=name): figure(each) for name, each in figures.items()}, key_ranges)
 
     def where_set(metric_name: str, figure: Callable[[_Figures], float]) -> Metric:
         series = {labels(queue=name): value for name, each in figures.items() if (value := figure(each))}
-        return metric(metric_name, series, subjects)
+        return metric(metric_name, series, key_ranges)
 
     outcomes = _outcomes_by_label(figures, read)
     jobs = {labels(queue=name, state=state): each.jobs[state] for name, each in figures.items() for state in _STATES}
     return [
-        metric("raftkv_queue_jobs", jobs, subjects),
+        metric("raftkv_queue_jobs", jobs, key_ranges),
         by_queue("raftkv_queue_ready_jobs", lambda each: each.ready),
-        metric("raftkv_queue_finished_jobs_total", {key: each.finished for key, each in outcomes.items()}, subjects),
-        metric("raftkv_queue_failed_jobs_total", {key: each.failed for key, each in outcomes.items()}, subjects),
+        metric("raftkv_queue_finished_jobs_total", {key: each.finished for key, each in outcomes.items()}, key_ranges),
+        metric("raftkv_queue_failed_jobs_total", {key: each.failed for key, each in outcomes.items()}, key_ranges),
         by_queue("raftkv_queue_oldest_age_seconds", lambda each: each.overdue_ms / 1000),
         by_queue("raftkv_queue_longest_hold_seconds", lambda each: each.held_ms / 1000),
         by_queue("raftkv_queue_most_attempts", lambda each: each.attempts),

@@ -19,10 +19,10 @@ def of_quotas(store: Store, shows_names: bool) -> Iterator[Metric]:
         labels(prefix=each.prefix.decode(errors="backslashreplace") if shows_names else f"(quota {at})"): each
         for at, each in quotas[:MAX_LABELS]
     }
-    subjects = {label: [prefix_range(quota.prefix)] for label, quota in shown.items()}
+    key_ranges = {label: [prefix_range(quota.prefix)] for label, quota in shown.items()}
 
     def by_quota(name: str, attribute: str) -> Metric:
-        return metric(name, {label: getattr(quota, attribute) for label, quota in shown.items()}, subjects)
+        return metric(name, {label: getattr(quota, attribute) for label, quota in shown.items()}, key_ranges)
 
     yield metric("raftkv_quotas", len(quotas))
     yield by_quota("raftkv_quota_limit_bytes", "max_bytes")

@@ -37,7 +37,7 @@ def of_schedules(schedules: Iterable[wire.Schedule], named: int) -> list[Metric]
     began: dict[str, float] = {}
     durations: dict[str, float] = {}
     next_due: dict[str, float] = {}
-    subjects: dict[str, list[KeyRange]] = {}
+    key_ranges: dict[str, list[KeyRange]] = {}
     others = labels(schedule=OTHERS)
     for rank, each in enumerate(ranked):
         label = labels(schedule=each.name.decode(errors="backslashreplace")) if rank < named else others
@@ -45,7 +45,7 @@ def of_schedules(schedules: Iterable[wire.Schedule], named: int) -> list[Metric]
         overdue[label] = max(overdue[label], each.overdue)
         if label == others:
             continue
-        subjects.setdefault(label, []).append(bounds(each.name))
+        key_ranges.setdefault(label, []).append(bounds(each.name))
         if each.next_due:
             next_due[label] = each.next_due
         if each.HasField("last_run"):
@@ -54,13 +54,13 @@ def of_schedules(schedules: Iterable[wire.Schedule], named: int) -> list[Metric]
                 durations[label] = each.last_run.duration
     return [
         metric(
-            "raftkv_schedules", {labels(state=state): states[state] for state in STATES} if ranked else {}, subjects
+            "raftkv_schedules", {labels(state=state): states[state] for state in STATES} if ranked else {}, key_ranges
         ),
-        metric("raftkv_schedule_last_run_failed", failed, subjects),
-        metric("raftkv_schedule_overdue_seconds", overdue, subjects),
-        metric("raftkv_schedule_last_run_timestamp_seconds", began, subjects),
-        metric("raftkv_schedule_last_run_duration_seconds", durations, subjects),
-        metric("raftkv_schedule_next_due_timestamp_seconds", next_due, subjects),
+        metric("raftkv_schedule_last_run_failed", failed, key_ranges),
+        metric("raftkv_schedule_overdue_seconds", overdue, key_ranges),
+        metric("raftkv_schedule_last_run_timestamp_seconds", began, key_ranges),
+        metric("raftkv_schedule_last_run_duration_seconds", durations, key_ranges),
+        metric("raftkv_schedule_next_due_timestamp_seconds", next_due, key_ranges),
     ]
 
 

@@ -31,8 +31,8 @@ from raftkv.server.services.observation.request_log import REFUSED
 from raftkv.server.services.server import Server
 
 _WITHOUT_USER: Final = frozenset(["/", "/metrics", "/debug/vars"])
-"""The pages that do not check their caller themselves, and are closed to strangers. The health checks are open to all,
-and so is /version, which etcd's clients read before they log in."""
+"""The pages that do not check their caller themselves, and are closed to untrusted callers. The health checks are open
+to all, and so is /version, which etcd's clients read before they log in."""
 
 
 class HttpApi:
@@ -137,7 +137,7 @@ class HttpApi:
         try:
             callers.admit_observer(caller)
             if request.path == "/" and not callers.state.auth.enabled:  # the page would only ask for a login
-                callers.refuse_stranger(caller)
+                callers.refuse_untrusted(caller)
         except RpcError as refusal:
             status = 503 if refusal.code is StatusCode.UNAVAILABLE else 403
             response.respond(status, f"{refusal.details}\n".encode(), "text/plain")

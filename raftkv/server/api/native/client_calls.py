@@ -29,7 +29,7 @@ from raftkv.server.services.admission.budgets import Reservation, size_of_list
 from raftkv.server.services.admission.limits import invalid
 from raftkv.server.services.auth.authorize import MAX_ATTEMPTS
 from raftkv.server.services.auth.callers import Caller
-from raftkv.server.services.observation.subjects import KINDS, UNKNOWN
+from raftkv.server.services.observation.classify import KINDS, UNKNOWN
 from raftkv.server.services.requests.checks import Refusals
 from raftkv.server.services.requests.leader_only import Failure
 from raftkv.server.services.requests.write_order import SingleWrite

@@ -21,7 +21,7 @@ from raftkv.server.peers.membership import JOINING_KEY
 from raftkv.server.services.auth.authorize import Authorization
 from raftkv.server.services.auth.callers import NO_RIGHTS, Caller
 from raftkv.server.services.auth.permissions import Administer
-from raftkv.server.services.observation.subjects import kind_of_method
+from raftkv.server.services.observation.classify import kind_of_method
 from raftkv.server.services.server import Server
 from raftkv.wire import raft_pb2 as wire
 

@@ -30,9 +30,9 @@ from raftkv.common.rpc.call import Call, at_end
 from raftkv.server.api.call_meter import origin_of
 from raftkv.server.services.auth.callers import Caller
 from raftkv.server.services.auth.permissions import permissions_of_operation
-from raftkv.server.services.observation import subjects
+from raftkv.server.services.observation import classify
+from raftkv.server.services.observation.classify import DENIED, FAILED, KINDS, OK, OUTCOMES, READS, UNKNOWN
 from raftkv.server.services.observation.hold_reports import note_renewals, note_reports
-from raftkv.server.services.observation.subjects import DENIED, FAILED, KINDS, OK, OUTCOMES, READS, UNKNOWN
 from raftkv.server.services.observation.traffic import SAMPLED
 from raftkv.server.services.server import Server
 from raftkv.wire import raft_pb2 as wire
@@ -42,8 +42,8 @@ BATCH: Final = ""
 GET: Final = "get"
 _SUCCESSES: Final = bytes([Status.DONE, Status.NOT_DONE])
 """The statuses of writes that count as successes. Those of reads, MISSING and FOUND, have the same numbers."""
-_PLAIN_CODES: Final = bytes(code for code in KINDS if code not in subjects.MAY_ADMINISTER)
-_OF_REPLIES: Final = OUTCOMES | {StatusCode.FAILED_PRECONDITION.value[0]: subjects.UNAVAILABLE}
+_PLAIN_CODES: Final = bytes(code for code in KINDS if code not in classify.MAY_ADMINISTER)
+_OF_REPLIES: Final = OUTCOMES | {StatusCode.FAILED_PRECONDITION.value[0]: classify.UNAVAILABLE}
 _SAMPLED_KEYS: Final = 8
 
 
@@ -59,7 +59,7 @@ class StreamMeter:
     def note_call(self, id: int, message: object, caller: Caller) -> None:
         """Record the key of a pending `call`, and its renewals, once its message has been decoded."""
         if pending := self.pending.get(id):  # a faulty client may use an id twice
-            self.pending[id] = pending[0], pending[1], [subjects.key_of_request(message)]
+            self.pending[id] = pending[0], pending[1], [classify.key_of_request(message)]
         if isinstance(message, wire.RenewLeasesRequest):
             note_renewals(caller, self.client, message.ids[:MAX_RENEWALS], {*message.elections[:MAX_RENEWALS]})
             note_reports(caller, message.reports[:MAX_RENEWALS])
@@ -85,14 +85,14 @@ class StreamMeter:
     def end(self, reply: wire.ClientReply, caller: Caller) -> None:
         if (pending := self.pending.pop(reply.id, None)) is None:
             return
-        began, kind, subject = pending
+        began, kind, payload = pending
         seconds = time.monotonic() - began
         traffic = self._traffic
         statuses = reply.statuses or reply.found
         is_usual = statuses and not statuses.strip(_SUCCESSES) and seconds < traffic.slow_s
-        codes = codes_of(subject) if kind == BATCH else b""
+        codes = codes_of(payload) if kind == BATCH else b""
         if not is_usual or codes.strip(_PLAIN_CODES):
-            self._end_each(reply, caller, kind, subject, seconds)
+            self._end_each(reply, caller, kind, payload, seconds)
             return
         self.client.writes += len(codes)
         self.client.reads += len(statuses) - len(codes)
@@ -103,13 +103,13 @@ class StreamMeter:
                 traffic.note_duration(name, seconds)
                 share = 1
         if random() < share:
-            self._sample(self._decode(kind, subject)[1], share)
+            self._sample(self._decode(kind, payload)[1], share)
 
-    def _end_each(self, reply: wire.ClientReply, caller: Caller, kind: str, subject: Any, seconds: float) -> None:
+    def _end_each(self, reply: wire.ClientReply, caller: Caller, kind: str, payload: Any, seconds: float) -> None:
         traffic = self._traffic
         client = self.client
         share = SAMPLED
-        kinds, items = self._decode(kind, subject)
+        kinds, items = self._decode(kind, payload)
         ends = [*zip(kinds, _outcomes(reply, len(kinds)), strict=False)]
         for (name, outcome), count in Counter(ends).items() if len(ends) > 1 else [(ends[0], 1)]:
             if not outcome:
@@ -124,26 +124,26 @@ class StreamMeter:
                 traffic.note_duration(name, seconds)
                 share = 1
             # Log a change only if it is known to be applied. If its outcome is unknown, the client repeats it.
-            if name in subjects.ADMINISTRATIVE and outcome == OK:
+            if name in classify.ADMINISTRATIVE and outcome == OK:
                 for end, item, status in zip(ends, items, reply.statuses, strict=False):
                     if end == (name, OK):
-                        traffic.note_change(client, name, _operation_of(item), subjects.outcome_of_change(name, status))
+                        traffic.note_change(client, name, _operation_of(item), classify.outcome_of_change(name, status))
         if seconds >= traffic.slow_s:
             traffic.note_slow(client, kinds[0], _key_of(items[0]), seconds, len(items))
         if random() < share:
             self._sample([item for end, item in zip(ends, items, strict=False) if end[1] == OK], share)
 
-    def _decode(self, kind: str, subject: Any) -> tuple[list[str], Sequence[Any]]:
+    def _decode(self, kind: str, payload: Any) -> tuple[list[str], Sequence[Any]]:
         """The kind of each operation, and its key or its `Fields`. The request may have been refused unchecked."""
-        if not 0 < (count_operations(subject) if kind == BATCH else len(subject)) <= self._max_operations:
+        if not 0 < (count_operations(payload) if kind == BATCH else len(payload)) <= self._max_operations:
             return [kind or UNKNOWN], [b""]
         if kind != BATCH:
-            return [kind] * len(subject), subject
+            return [kind] * len(payload), payload
         try:
-            items = decode_fields(subject)[-1]
+            items = decode_fields(payload)[-1]
         except Malformed:
             return [UNKNOWN], [b""]
-        return subjects.kinds_of(items), items
+        return classify.kinds_of(items), items
 
     def _sample(self, items: Sequence[Any], share: float) -> None:
         some = [items[at] for at in sample(range(len(items)), _SAMPLED_KEYS)] if len(items) > _SAMPLED_KEYS else items
@@ -160,8 +160,8 @@ def _key_of(item: Any, denied: Caller | None = None) -> bytes:
     if isinstance(item, bytes):
         return item
     operation = _operation_of(item)
-    key = subjects.denied_key(denied, permissions_of_operation(operation)) if denied else b""
-    return key or subjects.key_of_operation(operation)
+    key = classify.denied_key(denied, permissions_of_operation(operation)) if denied else b""
+    return key or classify.key_of_operation(operation)
 
 
 def _outcomes(reply: wire.ClientReply, count: int) -> list[str]:
@@ -177,7 +177,7 @@ def _outcomes(reply: wire.ClientReply, count: int) -> list[str]:
         if status == REFUSED:
             return OUTCOMES.get(next(refusals, -1), FAILED)
         if status == Status.FAILED and results and (error := ERRORS.get(results[position].value)):
-            return subjects.outcome_of(error)
-        return subjects.NO_SPACE if status == Status.NO_SPACE else FAILED
+            return classify.outcome_of(error)
+        return classify.NO_SPACE if status == Status.NO_SPACE else FAILED
 
     return [usual[status] if status in usual else failure(at, status) for at, status in enumerate(statuses)]

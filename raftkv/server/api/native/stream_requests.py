@@ -54,7 +54,7 @@ from raftkv.server.services.auth.permissions import permissions_of
 from raftkv.server.services.coordination.client_waits import LOCKS, ClientWaits
 from raftkv.server.services.failures import MALFORMED, PERMISSION_DENIED, UNKNOWN_METHOD
 from raftkv.server.services.methods import Method
-from raftkv.server.services.observation.subjects import UNKNOWN, kind_of_method
+from raftkv.server.services.observation.classify import UNKNOWN, kind_of_method
 from raftkv.server.services.requests.checks import Refusals
 from raftkv.server.services.requests.leader_only import NOT_READ, Failure, Wanted
 from raftkv.server.services.requests.write_order import WriteOrder

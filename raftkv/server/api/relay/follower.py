@@ -95,7 +95,7 @@ class Relays:
         if leader == host.member_id or not addresses:
             return serve_here(call)
         if not host.state.auth.enabled:
-            self._server.callers.refuse_stranger(call)
+            self._server.callers.refuse_untrusted(call)
         if len(self._open) >= self._listener.free_connections:
             raise no_effect(StatusCode.RESOURCE_EXHAUSTED, TOO_MANY_CLIENTS, "try again later")
         return _OutgoingRelay(self._server, self._listener, call, serve_here, leader, addresses, self._open)

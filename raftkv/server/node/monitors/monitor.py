@@ -26,7 +26,7 @@ from raftkv.server.peers.bootstrap.drivers.founding import Founding
 from raftkv.server.peers.registry import PeerRegistry
 from raftkv.server.peers.snapshot.sender import SnapshotSenders
 from raftkv.server.peers.transport.receiver import PeerCalls
-from raftkv.server.services.auth.strangers import Strangers
+from raftkv.server.services.auth.trust import TrustPolicy
 from raftkv.server.services.server import Server
 from raftkv.server.web.member_view import encode_view
 from raftkv.server.web.recorder import Recorder
@@ -55,7 +55,7 @@ class Monitor:
     peer_calls: PeerCalls
     snapshots: SnapshotSenders
     founding: Founding
-    strangers: Strangers
+    trust: TrustPolicy
 
     def __post_init__(self) -> None:
         self.delays = measurements.RoundDelays()
@@ -120,7 +120,7 @@ class Monitor:
         found.two_clusters.extend(self.founding.identity.errors)
         # The text has paths, which need not be valid UTF-8.
         found.missing_packages = describe_fallbacks(*OF_NODE).encode(errors="replace").decode()
-        found.untrusted_members.update(self.strangers.refused_members())
+        found.untrusted_members.update(self.trust.refused_members())
         found.ignored_force = mode.ignored_force
         address = self.peers.membership.addresses.get(self.replica.raft.id, "")
         open_ports = self.listener.open_ports

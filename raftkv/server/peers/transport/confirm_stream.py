@@ -1,4 +1,4 @@
-"""Both ends of the RPC ConfirmStream, on which a leader asks a voter to confirm it (core/replica/inquirer.py).
+"""Both ends of the RPC ConfirmStream, on which a leader asks a voter to confirm it.
 
 An event loop reads the stream at each end, so a confirmation takes no thread switch. The first request names the
 sender, and its response shows that the voter has admitted the stream.
@@ -39,11 +39,11 @@ class ConfirmSender:
         replied: Callable[[int, int, Confirmation], None],
         changed: Callable[[int, bool], None],
     ) -> None:
-        """`replied` gets the peer, the number of a question, and the response. `changed` gets the peer, and whether
-        questions can be sent from now on."""
+        """`replied` gets the peer, the number of a request, and the response. `changed` gets the peer, and whether
+        requests can be sent from now on."""
         self.address = address
         self.silent_since = math.inf
-        """When the first question since the last response was sent (time.monotonic)."""
+        """When the first request since the last response was sent (time.monotonic)."""
         self.ended_at = math.inf
         self._peer = peer
         self._loop = loop
@@ -127,7 +127,7 @@ class Voter(Protocol):
 
 
 class ConfirmReceiver:
-    """A voter's end. The thread that reads a question responds at once, without the replica's lock or the disk."""
+    """A voter's end. The thread that reads a request responds at once, without the replica's lock or the disk."""
 
     def __init__(
         self,

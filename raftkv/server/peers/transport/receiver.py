@@ -225,11 +225,11 @@ class PeerCalls:
     def confirm_reads(self, settle: Settle, call: PeerCall) -> confirm_stream.ConfirmReceiver:
         """Begin to serve a leader's ConfirmStream."""
         return confirm_stream.ConfirmReceiver(
-            self._host, partial(self._admit_questions, call), partial(settle, call, wire.ConfirmRequest), call
+            self._host, partial(self._admit_confirm_stream, call), partial(settle, call, wire.ConfirmRequest), call
         )
 
-    def _admit_questions(self, call: PeerCall, first: wire.ConfirmRequest) -> None:
-        """Unlike `_admit`, this notes nothing: a question is no sign of a working leader."""
+    def _admit_confirm_stream(self, call: PeerCall, first: wire.ConfirmRequest) -> None:
+        """Unlike `_admit`, this notes nothing: a ConfirmRequest is no sign of a working leader."""
         self._require_member(call)
         try:
             self._host.membership.admit(first)

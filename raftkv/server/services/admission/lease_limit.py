@@ -27,7 +27,13 @@ from typing import Final, NamedTuple
 
 from raftkv.common.protocol.client_limits import CLIENT_LIMITS, LEASES_FIX_WITHOUT_MEMORY
 from raftkv.common.protocol.operations import Code, Malformed, Operation, arguments_of, codes_where, decode_batch
-from raftkv.common.protocol.requests import ENDS_WITH_KEYS, OF_USERS_RESERVE, SIGN_OF_LIFE, RequestKind, decode_request
+from raftkv.common.protocol.requests import (
+    ENDS_WITH_KEYS,
+    HEARTBEAT_LEASE,
+    OF_USERS_RESERVE,
+    RequestKind,
+    decode_request,
+)
 from raftkv.common.rpc import StatusCode
 from raftkv.common.rpc.errors import RpcError
 from raftkv.server.config.fitted_limits import FittedLimits
@@ -66,10 +72,10 @@ class Reserve(StrEnum):
     DEADLINES = "transactions with a ttl"
     """The temporary lease of a transaction with a `ttl`. It exists only until the transaction has given its keys
     deadlines."""
-    SIGNS_OF_LIFE = "Celery"
+    HEARTBEAT_LEASES = "Celery"
 
 
-_MARKED: Final = {ENDS_WITH_KEYS: Reserve.DEADLINES, SIGN_OF_LIFE: Reserve.SIGNS_OF_LIFE}
+_MARKED: Final = {ENDS_WITH_KEYS: Reserve.DEADLINES, HEARTBEAT_LEASE: Reserve.HEARTBEAT_LEASES}
 
 
 class _Grant(NamedTuple):

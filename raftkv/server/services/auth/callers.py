@@ -19,7 +19,7 @@ from raftkv.core.state.auth.rights import Rights
 from raftkv.core.state.machine import StateMachine
 from raftkv.server.peers.membership import CLUSTER_HEADER, JOINING, MEMBER_HEADER
 from raftkv.server.services.auth.permissions import Permission, WriteKeys
-from raftkv.server.services.auth.strangers import Strangers
+from raftkv.server.services.auth.trust import TrustPolicy
 from raftkv.server.services.failures import AUTH_ENABLED, INVALID_TOKEN, ONLY_ADMINISTRATOR, PERMISSION_DENIED
 
 _BEARER: Final = "Bearer "
@@ -146,12 +146,12 @@ class Callers:
         needs_proof: Callable[[], bool] = lambda: False,
         cert_login: bool = True,
         needs_init: bool = False,
-        strangers: Strangers | None = None,
+        trust: TrustPolicy | None = None,
     ) -> None:
         """`user_of` returns the user of a token, or why the token is not valid. `cert_login` says whether the common
-        name in a client's certificate identifies a user. Without `strangers`, all sources are trusted."""
+        name in a client's certificate identifies a user. Without `trust`, all sources are trusted."""
         self._cert_login = cert_login
-        self._strangers = strangers
+        self._trust = trust
         self.needs_init = needs_init
         self.state = state
         self._user_of = user_of
@@ -180,7 +180,7 @@ class Callers:
     @property
     def is_open(self) -> bool:
         """Whether every client in a trusted network may do everything."""
-        needs_certificates = self._strangers is not None and self._strangers.needs_certificates
+        needs_certificates = self._trust is not None and self._trust.needs_certificates
         return not (self.needs_init or needs_certificates or self.state.auth.enabled)
 
     def is_open_to(self, call: CallCredentials) -> bool:
@@ -192,32 +192,32 @@ class Callers:
         a trusted source. With FOUNDING = init, it has to come from the administrator or from a member."""
         if self.needs_init and self._needs_users(call):
             raise ONLY_ADMINISTRATOR.new()
-        if self._strangers is not None and self._strangers.refusal(call.source):
+        if self._trust is not None and self._trust.refusal(call.source):
             if call.metadata(CLUSTER_HEADER):  # a member passes a request on
                 self.admit_member(call)
-            self.refuse_stranger(call)
+            self.refuse_untrusted(call)
 
     def refusal(self, call: CallCredentials, reads_data: bool = True) -> str:
-        """See `Strangers.refusal`."""
-        return "" if self._strangers is None else self._strangers.refusal(call.source, reads_data)
+        """See `TrustPolicy.refusal`."""
+        return "" if self._trust is None else self._trust.refusal(call.source, reads_data)
 
-    def refuse_stranger(self, call: CallCredentials) -> None:
+    def refuse_untrusted(self, call: CallCredentials) -> None:
         """Raise RpcError if there is a `refusal`."""
-        if self._strangers is not None and (reason := self.refusal(call)):
-            raise self._strangers.refuse_client(call.source, reason)
+        if self._trust is not None and (reason := self.refusal(call)):
+            raise self._trust.refuse_client(call.source, reason)
 
     def admit_observer(self, call: CallCredentials) -> None:
         """Check a call that shows no data and needs no user, such as one for the metrics. Raises RpcError unless it
         has a certificate, a login or a trusted source."""
-        if self._strangers is not None and (reason := self.refusal(call, reads_data=False)):
+        if self._trust is not None and (reason := self.refusal(call, reads_data=False)):
             token = _token_of(call)
             if not (token and self.state.auth.enabled and isinstance(self._user_of(token), str)):
-                raise self._strangers.refuse(call.source, reason)
+                raise self._trust.refuse(call.source, reason)
 
     def admit_member(self, call: CallCredentials, member: int = 0, is_joining: bool = False) -> None:
-        """Check the source of a call that claims to be a member's. See `Strangers.admit_member`."""
-        if self._strangers is not None and not call.is_member:
-            self._strangers.admit_member(call.source, member, is_joining)
+        """Check the source of a call that claims to be a member's. See `TrustPolicy.admit_member`."""
+        if self._trust is not None and not call.is_member:
+            self._trust.admit_member(call.source, member, is_joining)
 
     def _needs_users(self, call: CallCredentials) -> bool:
         return self.needs_init and not call.is_member and call.common_name != ROOT
@@ -225,7 +225,7 @@ class Callers:
     def _lockout_of(self, call: CallCredentials) -> Callable[[], str]:
         if self._needs_users(call):
             return lambda: ONLY_ADMINISTRATOR.details
-        return str if self._strangers is None else partial(self._strangers.refusal, call.source)
+        return str if self._trust is None else partial(self._trust.refusal, call.source)
 
     def name_for_limits(self, call: CallCredentials) -> str:
         """Return the user under whose name the call is counted for limits and reports; empty if there is none. All

@@ -6,9 +6,7 @@ from typing import Final
 
 from raftkv.core.state.machine import StateMachine
 from raftkv.core.storage.durations import FINE_LIMITS_S, Durations
-from raftkv.server.services.observation.clients import ClientRecord, ClientTable
-from raftkv.server.services.observation.request_log import ADMINISTRATION, REFUSED, SLOW, RequestLog
-from raftkv.server.services.observation.subjects import (
+from raftkv.server.services.observation.classify import (
     CONDITION_FAILED,
     DENIED,
     OK,
@@ -17,6 +15,8 @@ from raftkv.server.services.observation.subjects import (
     describe_change,
     with_prefix,
 )
+from raftkv.server.services.observation.clients import ClientRecord, ClientTable
+from raftkv.server.services.observation.request_log import ADMINISTRATION, REFUSED, SLOW, RequestLog
 
 SAMPLED: Final = 1 / 16
 """The share of requests whose keys are sampled."""

@@ -7,7 +7,7 @@
   const EVENTS_BEFORE_MAX = 500; // so many are shown after a jump
 
   /**
-   * `steps` are {time, events, traffic}, oldest first. `momentOf(step, time)` returns the rest of the Moment at that
+   * `steps` are {time, events, traffic}, oldest first. `momentOf(step, time)` returns the rest of the ObservedCluster at that
    * step or a little later. `placeOf(time, number)` describes the place in words. `isShown(event)` filters the events.
    */
   raft.makePlayer = ({ steps, momentOf, placeOf, speeds, speed, isShown }) => {

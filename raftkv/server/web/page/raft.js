@@ -51,14 +51,14 @@
     /** Reports that the server does not respond. That lasts until the next moment is received. */
     lose: () => tell("lost"),
 
-    /** Takes the latest Moment from the server. */
+    /** Takes the latest ObservedCluster from the server. */
     receive(moment) {
       epoch = Date.now() / 1000 - moment.time;
       raft.accept(moment);
       tell("received", moment);
     },
 
-    /** Takes over what a Moment (raftkv/server/web/moment.py) says. In a recording it has only the members that changed. */
+    /** Takes over what an ObservedCluster (raftkv/server/web/observed.py) says. In a recording it has only the members that changed. */
     accept(moment) {
       if (moment.run !== cluster.run) {
         raft.reset();

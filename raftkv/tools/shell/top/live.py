@@ -1,7 +1,7 @@
 """Observes a cluster by asking each member, and redraws a picture of it on a terminal until the user quits."""
 
 __lazy_modules__ = [
-    "raftkv.server.web.moment",
+    "raftkv.server.web.observed",
     "raftkv.server.web.observer",
     "raftkv.tools.shell.top.picture",
     "shutil",
@@ -25,7 +25,7 @@ from raftkv.client.internal import cluster_of
 from raftkv.common.protocol.member_call import Done, MemberCall
 from raftkv.common.rpc import StatusCode
 from raftkv.common.rpc.errors import RpcError
-from raftkv.server.web.moment import Moment
+from raftkv.server.web.observed import ObservedCluster
 from raftkv.server.web.observer import INTERVAL_S, TIMEOUT_S, Observer
 from raftkv.tools.console.startup import signals
 from raftkv.tools.console.streams import enable_escape_sequences, is_terminal, open_keyboard
@@ -47,7 +47,7 @@ _ENTER: Final = "\x1b[?1049h\x1b[?25l"
 _LEAVE: Final = "\x1b[?25h\x1b[?1049l"
 
 
-class ObservedCluster:
+class ClusterObserver:
     """Observes a cluster until `close` is called."""
 
     def __init__(self, client: Client, once: bool = False) -> None:
@@ -80,10 +80,9 @@ class ObservedCluster:
         self._observer = Observer(lambda: self._addresses, self._ask)
         self.close = self._observer.close
 
-    def moment(self) -> Moment:
-        """Return the first `Moment` (the observed state of the cluster), once each member has responded or failed
-        to."""
-        return self._observer.moment(timeout=2 * TIMEOUT_S)
+    def observe(self) -> ObservedCluster:
+        """Return the first state of the cluster, once each member has responded or failed to."""
+        return self._observer.observe(timeout=2 * TIMEOUT_S)
 
     def _ask(self, member: int, address: str, request: StatusRequest, done: Done) -> Callable[[], object]:
         places = self._places.get(address, [address])
@@ -130,10 +129,10 @@ class ObservedCluster:
         rate = _Rate()
         with caught(signals("SIGINT", "SIGTERM", "SIGHUP")) as received, _screen(out) as has_quit:
             while not received:
-                moment = self._observer.moment()
+                observed = self._observer.observe()
                 size = shutil.get_terminal_size()
                 screen = Screen(size.columns, size.lines, *_capabilities(out))
-                lines = draw(moment, screen, time.time(), rate.after(moment))
+                lines = draw(observed, screen, time.time(), rate.after(observed))
                 out.write("\x1b[H" + "\x1b[K\r\n".join(lines) + "\x1b[J")
                 out.flush()
                 if has_quit(INTERVAL_S):
@@ -148,25 +147,25 @@ class _Rate:
     def __init__(self) -> None:
         self._seen: list[tuple[float, int]] = []
 
-    def after(self, moment: Moment) -> float | None:
-        leader = leader_of(moment)
+    def after(self, observed: ObservedCluster) -> float | None:
+        leader = leader_of(observed)
         if leader is None:
             self._seen.clear()
             return None
-        self._seen.append((moment["time"], leader["log"]["committed"]))
-        while len(self._seen) > 2 and self._seen[1][0] <= moment["time"] - _RATE_S:
+        self._seen.append((observed["time"], leader["log"]["committed"]))
+        while len(self._seen) > 2 and self._seen[1][0] <= observed["time"] - _RATE_S:
             del self._seen[0]
         (began, first), (ended, last) = self._seen[0], self._seen[-1]
         return max(last - first, 0) / (ended - began) if ended > began else None
 
 
-def text_of(moment: Moment) -> str:
+def text_of(observed: ObservedCluster) -> str:
     """The picture as text, for `TOP --once` or an output that is not a terminal."""
     if has_terminal := is_terminal(sys.stdout):
         enable_escape_sequences(sys.stdout)
     width = shutil.get_terminal_size().columns if has_terminal else _WIDEST
-    screen = Screen(width, 10 + len(moment["members"]) + 10, *(_capabilities(sys.stdout) if has_terminal else ()))
-    return "\n".join(draw(moment, screen, time.time()))
+    screen = Screen(width, 10 + len(observed["members"]) + 10, *(_capabilities(sys.stdout) if has_terminal else ()))
+    return "\n".join(draw(observed, screen, time.time()))
 
 
 def _capabilities(out: TextIO) -> tuple[bool, bool]:

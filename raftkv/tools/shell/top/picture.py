@@ -1,11 +1,17 @@
-"""Draws a `Moment` (the observed state of a cluster) as text: a table of the members, and the latest events below."""
+"""Draws the observed state of a cluster as text: a table of the members, and the latest events below."""
 
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from raftkv.server.web.moment import CONFIGURATION_CHANGES, EVENT_KINDS, Moment, ObservedEvent, ObservedMember
+from raftkv.server.web.observed import (
+    CONFIGURATION_CHANGES,
+    EVENT_KINDS,
+    ObservedCluster,
+    ObservedEvent,
+    ObservedMember,
+)
 
 _BAR: Final = 10
 """The width of a bar that shows how much time remains."""
@@ -95,27 +101,27 @@ def _role(member: ObservedMember) -> str:
     return member["role"] if member["membership"] == "voter" else member["membership"].replace("none", "removed")
 
 
-def draw(moment: Moment, screen: Screen, now: float, rate: float | None = None) -> list[str]:
-    """Return the lines. `now` is when `moment` was taken, in seconds since 1970: the times in `moment` itself are on
-    another clock. `rate` is the number of new entries per second."""
-    leader = leader_of(moment)
-    rows = [_MemberRow(member, leader, screen.has_blocks) for member in moment["members"]]
-    lines = [_paint(_headline(moment, leader, rate)[: screen.width], "1", screen), ""]
+def draw(observed: ObservedCluster, screen: Screen, now: float, rate: float | None = None) -> list[str]:
+    """Return the lines. `now` is when `observed` was taken, in seconds since 1970: the times in `observed` itself are
+    on another clock. `rate` is the number of new entries per second."""
+    leader = leader_of(observed)
+    rows = [_MemberRow(member, leader, screen.has_blocks) for member in observed["members"]]
+    lines = [_paint(_headline(observed, leader, rate)[: screen.width], "1", screen), ""]
     lines += _table(rows, screen)
     free_lines = screen.height - len(lines) - 1
-    events = [event for event in moment["events"] if event["kind"] != _HIDDEN][-free_lines:] if free_lines > 0 else []
-    event_lines = [_event_line(event, now - moment["time"])[: screen.width] for event in events]
+    events = [event for event in observed["events"] if event["kind"] != _HIDDEN][-free_lines:] if free_lines > 0 else []
+    event_lines = [_event_line(event, now - observed["time"])[: screen.width] for event in events]
     return [*lines, *([""] if event_lines else []), *event_lines][: screen.height]
 
 
-def leader_of(moment: Moment) -> ObservedMember | None:
+def leader_of(observed: ObservedCluster) -> ObservedMember | None:
     """The leader; if several members think that they lead, the one of the latest term."""
-    leaders = [m for m in moment["members"] if m["state"] == "up" and m["role"] == "leader"]
+    leaders = [m for m in observed["members"] if m["state"] == "up" and m["role"] == "leader"]
     return max(leaders, key=lambda member: member["term"], default=None)
 
 
-def _headline(moment: Moment, leader: ObservedMember | None, rate: float | None) -> str:
-    members = moment["members"]
+def _headline(observed: ObservedCluster, leader: ObservedMember | None, rate: float | None) -> str:
+    members = observed["members"]
     responding = sum(member["state"] == "up" for member in members)
     leads = "no leader" if leader is None else f"member {leader['id']} leads term {leader['term']}"
     waits = ", does not serve yet" if leader is not None and not leader["serving"] else ""

@@ -92,7 +92,7 @@ def test_leader_that_removes_itself_needs_a_majority_of_the_others():
 
 
 def test_heartbeats_and_writes_leave_the_read_quorum_alone():
-    """A new object would void the open question."""
+    """A new object would cancel the open request."""
     lone = serving()
     before = lone.raft.read_quorum
 

@@ -25,7 +25,7 @@ from tests.support.processes import wait_until
 pytestmark = pytest.mark.builtin_transport
 
 PATIENT = replace(STEADY, heartbeat_interval=2.0)
-"""Its leader waits four seconds for the response to a question, and tests need no heartbeats."""
+"""Its leader waits four seconds for the response to a request, and tests need no heartbeats."""
 
 
 def rounds_for_reads(node):
@@ -40,7 +40,7 @@ def read(node):
 
 
 def connected(node):
-    return sorted(node.confirmer._inquirer._peers)
+    return sorted(node.confirmer._tracker._peers)
 
 
 def connect(node, *peers):
@@ -62,7 +62,7 @@ def call(members, node, method, request, **options):
 
 @contextmanager
 def deaf(members, *ids):
-    """Meanwhile these members read no question, and no heartbeat."""
+    """Meanwhile these members read no request, and no heartbeat."""
     over = threading.Event()
     for id in ids:
         is_deaf = threading.Event()
@@ -74,8 +74,8 @@ def deaf(members, *ids):
         over.set()
 
 
-def await_question(leader):
-    wait_until(lambda: leader.confirmer._inquirer._question is not None, "a question is open")
+def await_request(leader):
+    wait_until(lambda: leader.confirmer._tracker._request is not None, "a request is open")
 
 
 @pytest.fixture(scope="module")
@@ -122,10 +122,10 @@ OF_ETCD = {
 @contextmanager
 def confirmed(leader):
     """The block asks the voters, and waits for no round of heartbeats."""
-    rounds, questions = rounds_for_reads(leader), leader.confirmer._inquirer._number
+    rounds, requests = rounds_for_reads(leader), leader.confirmer._tracker._number
     yield
     assert rounds_for_reads(leader) == rounds
-    assert leader.confirmer._inquirer._number > questions
+    assert leader.confirmer._tracker._number > requests
 
 
 @pytest.mark.parametrize("name", NATIVE)
@@ -171,7 +171,7 @@ def test_reads_wait_for_a_quorum_within_the_budget_and_in_order(members, leader,
     with deaf(members, 2, 3):
         value = client.get_async("k")
         wait_until(lambda: budget.used, "the read counts")
-        await_question(leader)
+        await_request(leader)
         callers = [BlockingCaller() for _ in range(10)]
         for number, caller in enumerate(callers):
             leader.server.proposer.linearize(lambda _, number=number: order.append(number), lambda each=caller: each)
@@ -194,7 +194,7 @@ def test_read_does_not_see_the_write_that_its_client_sends_after_it(members, lea
     client.set("replaced", "old")
     with deaf(members, 2, 3):  # they still get entries
         value = client.get_async("replaced")
-        await_question(leader)
+        await_request(leader)
         client.set("replaced", "new")
         assert not value.done()
     assert value.result() == b"old"
@@ -310,7 +310,7 @@ def test_waiting_read_gets_a_response_when_the_leader_leaves(new_members, how):
     senders = [*leader.confirmer._senders.values()]
     with deaf(members, 2, 3):
         caller = read(leader)
-        await_question(leader)
+        await_request(leader)
         if how == "stops":
             members.stop(1)
         else:

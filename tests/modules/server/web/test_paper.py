@@ -7,7 +7,7 @@ from itertools import chain
 
 import pytest
 
-from raftkv.server.web.moment import EVENT_KINDS
+from raftkv.server.web.observed import EVENT_KINDS
 from raftkv.server.web.paper import EVENTS, code_of, explanations
 from raftkv.server.web.rules import RULES
 from tests.support.long_tests import quick_test

@@ -7,7 +7,7 @@ import pytest
 from raftkv.core.raft.messages import RequestVote
 from raftkv.core.raft.types import LogPosition
 from raftkv.server.web.member_view import describe_member, encode_view, terms_of
-from raftkv.server.web.moment import ATTENTION_S, EVENT_KINDS
+from raftkv.server.web.observed import ATTENTION_S, EVENT_KINDS
 from raftkv.server.web.recorder import MAX_EVENTS, Recorder
 from raftkv.wire.raft_pb2 import ViewRequest
 from tests.support.raft_cluster import Cluster

@@ -36,7 +36,7 @@ def test_node_reports_its_start_its_heartbeat_and_its_stop(notified, tmp_path):
     assert node.returncode == 0
 
 
-def test_node_that_does_not_respond_gives_no_sign_of_life(notified, caplog):
+def test_node_that_does_not_respond_sends_no_heartbeat(notified, caplog):
     responses = SimpleQueue()
     for response in (False, True):
         responses.put(response)

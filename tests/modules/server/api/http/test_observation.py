@@ -13,7 +13,7 @@ from unittest import mock
 import pytest
 
 from raftkv.server.api.http.observation import Observation
-from raftkv.server.web.moment import ObservedMember
+from raftkv.server.web.observed import ObservedMember
 from raftkv.testing import RaftCluster
 from raftkv.tools.doctor.diagnosis import diagnose
 from tests.support.http_errors import raises_status

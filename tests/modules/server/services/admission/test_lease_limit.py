@@ -7,7 +7,7 @@ import pytest
 
 from raftkv.common.protocol import signatures as ops
 from raftkv.common.protocol.operations import Code, Operation, count_operations, encode_arguments, encode_operations
-from raftkv.common.protocol.requests import ENDS_WITH_KEYS, SIGN_OF_LIFE, RequestKind, request_operation
+from raftkv.common.protocol.requests import ENDS_WITH_KEYS, HEARTBEAT_LEASE, RequestKind, request_operation
 from raftkv.core.state.etcd.leases import LeaseRecord, Leases
 from raftkv.server.config import NodeConfig
 from raftkv.server.node.settings import service_limits
@@ -27,7 +27,7 @@ def grant(id, ttl=301, secret=b""):
 KINDS = {
     "short": lambda id: grant(id, 300),
     "ttl": lambda id: grant(id, 86400, ENDS_WITH_KEYS),
-    "celery": lambda id: grant(id, 86400, SIGN_OF_LIFE),
+    "celery": lambda id: grant(id, 86400, HEARTBEAT_LEASE),
     "lock": lambda id: Operation(*encode_arguments(ops.Lock(b"n", b"", id, 600))),
     "shared": lambda id: Operation(*encode_arguments(ops.LockShared(b"n", b"", id, 600))),
     "job": lambda id: Operation(*encode_arguments(ops.TakeJob(b"n", id, 600))),

@@ -11,9 +11,9 @@ import pytest
 from raftkv.common.protocol.client_identity import own_header, parse_identity
 from raftkv.core.state.auth.rights import Rights
 from raftkv.server.api.native.stream_requests import CALLS
+from raftkv.server.services.observation.classify import READS, kind_of_method
 from raftkv.server.services.observation.clients import MAX_KEYS, MAX_UNCONNECTED, WINDOW_S, ClientRecord, ClientTable
 from raftkv.server.services.observation.request_log import PERIOD_S, REFUSED, RequestLog
-from raftkv.server.services.observation.subjects import READS, kind_of_method
 from tests.support.long_tests import merge_test
 
 ROOT = SimpleNamespace(name="root", rights=Rights(is_root=True))
@@ -49,7 +49,7 @@ def test_any_description_becomes_bounded_text():
 def test_only_calls_that_change_something_count_as_writes():
     writes = {kind_of_method(name) for name in CALLS} - READS
     expected = {"lease_keep_alive", "renew_leases"}
-    assert writes == expected, "add a new read to READS in raftkv/server/services/observation/subjects.py"
+    assert writes == expected, "add a new read to READS in raftkv/server/services/observation/classify.py"
 
 
 def test_rates_follow_the_last_two_windows(table, clock):

@@ -11,7 +11,7 @@ import pytest
 from raftkv import Client
 from raftkv.common.protocol.versions import TOO_OLD
 from raftkv.testing import RaftCluster
-from raftkv.tools.shell.top.live import ObservedCluster, is_quit
+from raftkv.tools.shell.top.live import ClusterObserver, is_quit
 from raftkv.wire.raft_pb2 import Member
 from tests.support.long_tests import slow_test, slow_variants
 from tests.support.processes import free_addresses, wait_until
@@ -86,12 +86,12 @@ def test_members_older_than_the_oldest_peer_release_are_shown_with_how_to_upgrad
 
 
 def test_member_is_followed_to_its_new_address(cluster, with_views):
-    with Client(cluster.addresses) as client, closing(ObservedCluster(client)) as observed:
-        observed.moment()
+    with Client(cluster.addresses) as client, closing(ClusterObserver(client)) as observed:
+        observed.observe()
         cluster.members[2].move()
 
         def places():
-            return [member["address"] for member in observed.moment()["members"] if member["state"] == "up"]
+            return [member["address"] for member in observed.observe()["members"] if member["state"] == "up"]
 
         wait_until(lambda: places() == cluster.addresses, "all members respond")
 
@@ -99,14 +99,14 @@ def test_member_is_followed_to_its_new_address(cluster, with_views):
 def test_members_are_asked_at_forwarded_ports(cluster, with_views, monkeypatch):
     listed = [Member(id=id, address=address) for id, address in enumerate(free_addresses(3), 1)]
     monkeypatch.setattr(cluster, "named_members", lambda: listed)
-    with Client(cluster.addresses) as client, closing(ObservedCluster(client)) as observed:
-        members = observed.moment()["members"]
+    with Client(cluster.addresses) as client, closing(ClusterObserver(client)) as observed:
+        members = observed.observe()["members"]
         assert [(member["address"], member["error"]) for member in members] == [(m.address, "") for m in listed]
 
         cluster.members[2].kill()
-        wait_until(lambda: observed.moment()["members"][1]["error"], "member 2 is unreachable")
+        wait_until(lambda: observed.observe()["members"][1]["error"], "member 2 is unreachable")
         cluster.members[2].start()
-        wait_until(lambda: not observed.moment()["members"][1]["error"], "member 2 responds again")
+        wait_until(lambda: not observed.observe()["members"][1]["error"], "member 2 responds again")
 
 
 @slow_test

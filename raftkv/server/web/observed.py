@@ -56,8 +56,8 @@ CONFIGURATION_CHANGES: Final = {
 does."""
 
 ATTENTION_S: Final = 5.0
-"""How long a cluster is still observed after the last request for a `Moment`. Observation costs nothing after this
-time."""
+"""How long a cluster is still observed after the last request for an `ObservedCluster`. Observation costs nothing after
+this time."""
 
 
 class ObservedLog(TypedDict):
@@ -158,7 +158,7 @@ class Traffic(TypedDict):
     """Whether the messages are refusals. These are counted apart from the other replies of the same kind."""
 
 
-class Moment(TypedDict):
+class ObservedCluster(TypedDict):
     run: str
     """A random name of the observing process. If it changes, the numbers of events begin again."""
     time: float

@@ -1,8 +1,8 @@
 """Decides how a leader gets its reads confirmed (raft/tracker/confirmation.py): whom it asks, and when it gives up.
 
-One question is open at a time, and it confirms the reads that arrived before it was sent. Later reads share the next
-one. The question goes to as few voters as a quorum needs, the fastest first, and to the others if one is late. Whatever
-goes wrong, the reads get the term 0, and then wait for a round of heartbeats (raft/reads.py).
+One ConfirmRequest is open at a time, and it confirms the reads that arrived before it was sent. Later reads share the
+next one. The request goes to as few voters as a quorum needs, the fastest first, and to the others if one is late.
+Whatever goes wrong, the reads get the term 0, and then wait for a round of heartbeats (raft/reads.py).
 
 This module has no I/O, threads or clock. Its driver supplies the links, the time and the responses, from one thread
 that need not hold the replica's lock.
@@ -22,11 +22,11 @@ GIVE_UP_HEARTBEATS: Final = 2
 RACE_S: Final = 0.1
 """All voters are asked this often, to find the fastest."""
 BACK_OFF_S: Final = 1.0
-"""After a question has timed out, no other is sent for this time, or until a voter responds or connects. Otherwise
-each read would wait for the timeout while only the links for questions are broken."""
+"""After a request has timed out, heartbeats confirm the reads for this long, or until a voter responds or connects.
+Only ConfirmStream may be broken, and then each read would first wait for the timeout."""
 
 
-class _Question:
+class _OpenRequest:
     def __init__(self, number: int, quorum: ReadQuorum, candidates: list[int]) -> None:
         self.number = number
         self.quorum = quorum
@@ -42,14 +42,14 @@ class _Question:
         return self.quorum.needed - len(self.confirmed_by)
 
 
-class Inquirer[Read]:
+class ConfirmationTracker[Read]:
     """The reads that wait for a confirmation. A `Read` is whatever the driver needs to go on with one.
 
     The driver passes in all that has arrived, and calls `advance` whenever `deadline()` has come.
     """
 
     def __init__(self, raft: Member, send: Callable[[int, int], None], last_number: int = 0) -> None:
-        """`send(peer, number)` sends a question. The peer responds with the number and its `Raft.confirmation()`.
+        """`send(peer, number)` sends a request. The peer responds with the number and its `Raft.confirmation()`.
 
         The numbers begin after `last_number`. It is needed only if responses to an earlier process can arrive."""
         self._raft = raft
@@ -57,15 +57,15 @@ class Inquirer[Read]:
         self._number = last_number
         self._peers: list[int] = []
         """The connected peers, the fastest first."""
-        self._question: _Question | None = None
+        self._request: _OpenRequest | None = None
         self._asked_for: list[Read] = []
-        """The reads that `_question` confirms."""
+        """The reads that `_request` confirms."""
         self._waiting: list[Read] = []
         self._race_at = -math.inf
         self._backs_off_until = -math.inf
 
     def connected(self, peer: int) -> None:
-        """Report that questions can be sent to the peer. Links are needed to the voters of `Raft.read_quorum`."""
+        """Report that requests can be sent to the peer. Links are needed to the voters of `Raft.read_quorum`."""
         if peer not in self._peers:
             self._peers.append(peer)
         self._backs_off_until = -math.inf
@@ -74,9 +74,9 @@ class Inquirer[Read]:
         """Report that the link to the peer has ended. `send` may call this."""
         if peer in self._peers:
             self._peers.remove(peer)
-        if (question := self._question) is not None:
-            question.unasked = [other for other in question.unasked if other != peer]
-            question.awaited = [other for other in question.awaited if other != peer]
+        if (request := self._request) is not None:
+            request.unasked = [other for other in request.unasked if other != peer]
+            request.awaited = [other for other in request.awaited if other != peer]
 
     def add(self, read: Read) -> bool:
         """Let a read wait until `advance` returns it. Returns False, and does nothing, if this member does not serve or
@@ -88,80 +88,80 @@ class Inquirer[Read]:
         return True
 
     def receive(self, peer: int, number: int, confirmation: Confirmation) -> None:
-        """Process a peer's response to the question with this number."""
+        """Process a peer's response to the request with this number."""
         self._backs_off_until = -math.inf
-        question = self._question
-        # The response to an earlier question may have been sent before the reads arrived.
-        if question is not None and number == question.number and peer in question.awaited:
-            question.awaited.remove(peer)
-            if question.quorum.counts(peer, confirmation):
-                question.confirmed_by.append(peer)
+        request = self._request
+        # The response to an earlier request may have been sent before the reads arrived.
+        if request is not None and number == request.number and peer in request.awaited:
+            request.awaited.remove(peer)
+            if request.quorum.counts(peer, confirmation):
+                request.confirmed_by.append(peer)
 
     def deadline(self) -> float:
         """When to call `advance` next, if nothing arrives before; -inf: at once."""
-        question = self._question
-        if question is None:
+        request = self._request
+        if request is None:
             return -math.inf if self._waiting else math.inf
-        can_wait = 0 < question.missing <= len(question.awaited) and question.quorum is self._raft.read_quorum
-        return question.deadline if can_wait else -math.inf
+        can_wait = 0 < request.missing <= len(request.awaited) and request.quorum is self._raft.read_quorum
+        return request.deadline if can_wait else -math.inf
 
     def advance(self, now: float) -> list[tuple[list[Read], int]]:
-        """Send the questions that are due. Returns the reads that wait no longer, in the order of their arrival, in
+        """Send the requests that are due. Returns the reads that wait no longer, in the order of their arrival, in
         groups with their `Query.confirmed_in`.
 
-        The next question is sent before this returns, so the voters work while the driver serves the reads."""
+        The next request is sent before this returns, so the voters work while the driver serves the reads."""
         settled: list[tuple[list[Read], int]] = []
         while now >= self.deadline():
-            question = self._question
-            term = self._begin(now) if question is None else self._pursue(question, now)
+            request = self._request
+            term = self._begin(now) if request is None else self._pursue(request, now)
             if term is not None:
                 settled.append((self._asked_for, term))
                 self._asked_for = []
-                self._question = None
+                self._request = None
         return settled
 
     def _candidates(self, quorum: ReadQuorum) -> list[int]:
         return [peer for peer in self._peers if peer in quorum.voters]
 
     def _begin(self, now: float) -> int | None:
-        """Open a question for the waiting reads. Returns 0 if that is not possible."""
+        """Open a request for the waiting reads. Returns 0 if that is not possible."""
         self._asked_for = self._waiting
         self._waiting = []
         quorum = self._raft.read_quorum
         if quorum is None or now < self._backs_off_until:
             return 0
         self._number += 1
-        self._question = question = _Question(self._number, quorum, self._candidates(quorum))
+        self._request = request = _OpenRequest(self._number, quorum, self._candidates(quorum))
         if now >= self._race_at:
             self._race_at = now + RACE_S
-            self._ask(question, len(question.unasked), now)
+            self._ask(request, len(request.unasked), now)
         else:
-            self._ask(question, quorum.needed, now)
+            self._ask(request, quorum.needed, now)
         return None
 
-    def _pursue(self, question: _Question, now: float) -> int | None:
-        """Returns the term that the question has confirmed, 0 if it has failed, or None if it is still open."""
+    def _pursue(self, request: _OpenRequest, now: float) -> int | None:
+        """Returns the term that the request has confirmed, 0 if it has failed, or None if it is still open."""
         # The same object shows that this member still leads, which is its own confirmation, and has the same voters.
-        if question.quorum is not self._raft.read_quorum:
+        if request.quorum is not self._raft.read_quorum:
             return 0
-        if question.missing <= 0:
-            fastest = [peer for peer in question.confirmed_by if peer in self._peers]
+        if request.missing <= 0:
+            fastest = [peer for peer in request.confirmed_by if peer in self._peers]
             self._peers = fastest + [peer for peer in self._peers if peer not in fastest]
-            return question.quorum.term
-        if question.unasked:
-            self._ask(question, len(question.unasked), now)
+            return request.quorum.term
+        if request.unasked:
+            self._ask(request, len(request.unasked), now)
             return None
-        if now >= question.deadline:
+        if now >= request.deadline:
             self._backs_off_until = now + BACK_OFF_S
         return 0
 
-    def _ask(self, question: _Question, count: int, now: float) -> None:
-        peers = question.unasked[:count]
-        question.unasked = question.unasked[count:]
-        question.awaited += peers
-        timeout = LATE_S if question.unasked else GIVE_UP_HEARTBEATS * self._raft.config.heartbeat_interval
+    def _ask(self, request: _OpenRequest, count: int, now: float) -> None:
+        peers = request.unasked[:count]
+        request.unasked = request.unasked[count:]
+        request.awaited += peers
+        timeout = LATE_S if request.unasked else GIVE_UP_HEARTBEATS * self._raft.config.heartbeat_interval
         allowance = 0.0
         for peer in peers:
             allowance = max(allowance, self._raft.allowance_for(peer))
-            self._send(peer, question.number)
-        question.deadline = now + timeout + allowance
+            self._send(peer, request.number)
+        request.deadline = now + timeout + allowance

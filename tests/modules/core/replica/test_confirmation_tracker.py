@@ -6,7 +6,7 @@ import pytest
 
 from raftkv.core.raft.configuration import Remove
 from raftkv.core.raft.tracker.confirmation import Confirmation
-from raftkv.core.replica.inquirer import BACK_OFF_S, GIVE_UP_HEARTBEATS, LATE_S, RACE_S, Inquirer
+from raftkv.core.replica.confirmation_tracker import BACK_OFF_S, GIVE_UP_HEARTBEATS, LATE_S, RACE_S, ConfirmationTracker
 from tests.support.lone_member import NO_LEASES, LoneMember
 from tests.support.raft_cluster import Cluster
 
@@ -24,9 +24,9 @@ class Bench:
         self.now = 0.0
         self.asked = []
         self.number = 0
-        self.inquirer = Inquirer(self.lone.raft, self.send)
+        self.tracker = ConfirmationTracker(self.lone.raft, self.send)
         for peer in peers:
-            self.inquirer.connected(peer)
+            self.tracker.connected(peer)
         self.read("first")
         assert self.asked == [*peers]
         assert self.respond(*reversed(peers)) == [(["first"], self.term)]
@@ -38,16 +38,16 @@ class Bench:
 
     def wait(self, seconds=0.0):
         self.now += seconds
-        return self.inquirer.advance(self.now)
+        return self.tracker.advance(self.now)
 
     def read(self, *reads):
-        assert all(map(self.inquirer.add, reads))
+        assert all(map(self.tracker.add, reads))
         return self.wait()
 
     def respond(self, *peers, number=None, term=None):
         for peer in peers:
             confirmation = Confirmation(self.term if term is None else term, b"")
-            self.inquirer.receive(peer, number or self.number, confirmation)
+            self.tracker.receive(peer, number or self.number, confirmation)
         return self.wait()
 
 
@@ -59,10 +59,10 @@ def test_only_the_fastest_voters_are_asked_and_all_of_them_have_to_respond(size,
     assert bench.asked == fastest
     assert bench.respond(*fastest[1:], *fastest[1:]) == []
     assert bench.respond(fastest[0]) == [(["a"], bench.term)]
-    assert bench.inquirer.deadline() == math.inf
+    assert bench.tracker.deadline() == math.inf
 
 
-def test_reads_that_arrive_after_a_question_share_the_next_one():
+def test_reads_that_arrive_after_a_request_share_the_next_one():
     bench = Bench()
     bench.read("a")
     bench.read("b", "c")
@@ -73,7 +73,7 @@ def test_reads_that_arrive_after_a_question_share_the_next_one():
     assert bench.respond(3) == [(["b", "c"], bench.term)]
 
 
-def test_response_to_an_earlier_question_does_not_count():
+def test_response_to_an_earlier_request_does_not_count():
     bench = Bench()
     bench.read("a")
 
@@ -84,7 +84,7 @@ def test_others_are_asked_if_a_voter_is_late_and_are_asked_first_from_then_on():
     bench = Bench()
     bench.lone.raft.round_trips[3] = 0.02
     bench.read("a")
-    assert bench.inquirer.deadline() == pytest.approx(LATE_S + 0.04)
+    assert bench.tracker.deadline() == pytest.approx(LATE_S + 0.04)
 
     bench.wait(LATE_S + 0.041)
     assert bench.respond(2) == [(["a"], bench.term)]
@@ -115,13 +115,13 @@ def test_others_are_asked_at_once_when_a_link_ends():
     bench = Bench()
     bench.read("a")
 
-    bench.inquirer.disconnected(3)
+    bench.tracker.disconnected(3)
     assert bench.wait() == []
     assert bench.asked == [3, 2]
 
-    bench.inquirer.disconnected(2)
+    bench.tracker.disconnected(2)
     assert bench.wait() == [(["a"], 0)]
-    assert not bench.inquirer.add("b")
+    assert not bench.tracker.add("b")
 
 
 @pytest.mark.parametrize("end", [lambda bench: bench.wait(BACK_OFF_S), lambda bench: bench.respond(2)])
@@ -139,7 +139,7 @@ def test_after_a_timeout_reads_fall_back_at_once_for_a_while(end):
     assert bench.respond(2) == [(["d"], bench.term)]
 
 
-def test_change_of_the_voters_voids_the_question():
+def test_change_of_the_voters_voids_the_request():
     bench = Bench()
     bench.read("a")
 
@@ -156,12 +156,12 @@ def test_leader_that_steps_down_lets_all_reads_go():
     bench.lone.step(bench.lone.append(2, term=bench.term + 1))
 
     assert bench.respond(3) == [(["a"], 0), (["b"], 0)]
-    assert not bench.inquirer.add("c")
+    assert not bench.tracker.add("c")
 
 
 def test_single_voter_confirms_itself():
     raft = Cluster(1).run_until_serving().raft
-    inquirer = Inquirer(raft, lambda peer, number: pytest.fail("nobody is there to ask"))
+    tracker = ConfirmationTracker(raft, lambda peer, number: pytest.fail("nobody is there to ask"))
 
-    assert inquirer.add("a")
-    assert inquirer.advance(0.0) == [(["a"], raft.current_term)]
+    assert tracker.add("a")
+    assert tracker.advance(0.0) == [(["a"], raft.current_term)]

@@ -1,4 +1,4 @@
-"""Leases that belong to no client: each use renews them, and they outlast their users.
+"""Heartbeat leases, which belong to no client: each use renews them, and they stay when a client closes.
 
 They are for keys that expire when nothing has happened for a while. Unlike a time to live, a lease does not count an
 outage, in which nothing can happen.
@@ -13,7 +13,7 @@ from raftkv.client.arguments import checked_ttl
 from raftkv.client.errors import NotApplied
 from raftkv.client.store import RemoteStore
 from raftkv.common.protocol.errors import LEASE_EXISTS
-from raftkv.common.protocol.requests import SIGN_OF_LIFE
+from raftkv.common.protocol.requests import HEARTBEAT_LEASE
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 
 
@@ -23,7 +23,7 @@ async def touch_lease(store: RemoteStore, name: str, ttl: float) -> int:
     id = _lease_id(name, seconds)
     if not await store.keep_alive(id):
         try:
-            await store.grant_as(id, seconds, SIGN_OF_LIFE)
+            await store.grant_as(id, seconds, HEARTBEAT_LEASE)
         except NotApplied as error:
             if error.code != LEASE_EXISTS.code.name or not await store.keep_alive(id):
                 raise

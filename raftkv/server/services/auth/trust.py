@@ -45,7 +45,7 @@ class MemberHosts(Protocol):
         """Update the addresses in the background, since a member may have a new one."""
 
 
-class Strangers:
+class TrustPolicy:
     """Checks callers that have not logged in. Safe from any thread."""
 
     def __init__(
