@@ -18,6 +18,7 @@ from typing import Any, Final
 from raftkv.common.protocol import errors
 from raftkv.common.protocol import signatures as ops
 from raftkv.common.protocol.operations import GUARDED, MAX_TTL_S, OPERATIONS, Code, Fields, Malformed, Result, Status
+from raftkv.common.protocol.queue_keys import IN_QUEUES
 from raftkv.common.protocol.versions import DEADLINES_VERSION
 from raftkv.common.rpc.errors import RpcError
 from raftkv.core.state import effects
@@ -94,6 +95,9 @@ RECALLS: Final[dict[int, Callable[[Store, Any, int], bytes | None]]] = {
 arguments, and the revision of the stored result."""
 
 _SETS: Final = bytes([Code.SET, Code.SET_WITH_TTL])
+_DELETES: Final = bytes([Code.DELETE])
+_FEW_DELETES: Final = 4
+"""Up to this number, `Store.delete_each` is no faster than the effects."""
 _SET_WITH_TTL: Final = int(Code.SET_WITH_TTL)
 _DECODERS: Final = {int(code): row.layout.decode for code, row in OPERATIONS.items()}
 _DURATIONS: Final = {code: OPERATIONS[code].layout.names("seconds") for code in GUARDED}
@@ -101,6 +105,10 @@ _DURATIONS: Final = {code: OPERATIONS[code].layout.names("seconds") for code in 
 
 def execute_batch(store: Store, codes: bytes, operations: list[Fields]) -> list[Result]:
     store.activity.job_outcomes.changes.clear()  # expiry and plain SETs finish no job
+    if len(operations) > _FEW_DELETES and not codes.strip(_DELETES):
+        keys = [operation[1] for operation in operations]
+        if not (IN_QUEUES in b"".join(keys) or store.jobs.abandoned or store.jobs.orphans):
+            return store.delete_each(keys)
     ttls = None if codes.strip(_SETS) else _ttls_of_sets(store, codes, operations)
     # `set_all` checks neither quotas nor `stays_leased`. If either may matter, the batch must be sure to fit.
     if ttls is not None and (store.quotas.all or (ttls and store.leases)) and not surely_fit(store, operations):

@@ -380,6 +380,39 @@ class Store:
             for key, record, old in history.changes(len(history) - changes):
                 self._update_indexes(key, old, record)
 
+    def delete_each(self, keys: list[bytes]) -> list[Result]:
+        """Apply a batch of DELETEs of keys outside queues. Like `set_all`, this has the outcome of applying each by its
+        effect, in half the time."""
+        records = self._records
+        results: list[Result] = []
+        deleted: list[bytes] = []
+        previous: list[bytes] = []
+        for key in keys:
+            old = records.get(key)
+            if old is None:
+                results.append(NOT_DONE)
+            else:
+                records.delete(key)
+                deleted.append(key)
+                previous.append(old)
+                results.append(DONE)
+        count = len(deleted)
+        self.state_bytes -= size_of_all(deleted, previous)
+        self._key_count -= count
+        if self.leases or self.leases.deadlines.count:
+            self.leases.detach_all([lease_of(record) for record in previous], deleted)
+        first = self.revision + 1
+        self.history.add_all(deleted, [deletion_at(revision) for revision in range(first, first + count)], previous)
+        self.index.changed += deleted
+        self.activity.deletes += count
+        if self.quotas.all:
+            self.quotas.update_all(deleted, previous, [None] * count, self.leases)
+        if self.tickets.has_any(deleted):
+            for key, record in zip(deleted, previous, strict=True):
+                self._update_indexes(key, record, None)
+        self.revision += count
+        return results
+
     # ---- what effects use --------------------------------------------------------------------------------------------
 
     @property
