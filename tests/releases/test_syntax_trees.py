@@ -21,6 +21,7 @@ HARMLESS = {
     "common/protocol/operations.py: OPERATIONS[Code.SET_QUEUE_LIMITS] b55a39d7": "refused before version 12",
     "common/protocol/operations.py: OPERATIONS[Code.START_JOB] 2d40f311": "refused before version 12",
     "common/protocol/operations.py: OPERATIONS[Code.TAKE_JOB_BY_PREFIX] e6309836": "refused before version 12",
+    "common/protocol/protobuf.py: key_value_head d20e1fcf": "encodes the same bytes faster",
     "common/protocol/versions.py: STATE_VERSION 4f28eec8": "a leader records a version only once all members have it",
     "core/state/activity.py: Activity.__init__ be8dd824": "only for statistics",
     "core/state/coordination/job_index.py: JobIndex.__init__ 4024520b": (
@@ -66,6 +67,11 @@ HARMLESS = {
     "core/state/entries.py: _GROUPED 7245e879": "only the leader reads it",
     "core/state/entries.py: decode_writes dd0d9234": "guards are malformed before GUARDS_VERSION, as in the release",
     "core/state/etcd/leases.py: _is_bounded 6c25c14f": "calls has_heartbeat_lease, which was renamed",
+    "core/state/etcd/key_values.py: KeyValues.__init__ 1e4fcfb2": "no transaction passes `max_bytes`",
+    "core/state/etcd/key_values.py: KeyValues._encode 63fc4360": "encodes the same bytes faster",
+    "core/state/etcd/key_values.py: encoded_key_value 2d283ab0": "encodes the same bytes faster",
+    "core/state/etcd/responses.py: RangeReader.read dceef3a2": "no transaction passes `max_bytes`",
+    "core/state/etcd/responses.py: range_response 9b676066": "no transaction passes `max_bytes`",
     "core/state/etcd/transactions.py: _Transaction.run dfa3f45b": "only passes its puts to `delete_keys`",
     "core/state/etcd/writes.py: _FEW_KEYS 1c98e553": "only chooses between two ways to the same state",
     "core/state/etcd/writes.py: delete_keys 3158c911": "only tells `delete_all` which range stays empty",
@@ -80,7 +86,9 @@ HARMLESS = {
     "core/state/operations.py: EFFECTS[Code.START_JOB] fb0c6216": "refused before version 12",
     "core/state/operations.py: EFFECTS[Code.TAKE_JOB_BY_PREFIX] ca6953f9": "refused before version 12",
     "core/state/operations.py: RECALLS[Code.TAKE_JOB_BY_PREFIX] 44be71ff": "refused before version 12",
-    "core/state/operations.py: execute_batch 5b8d90d5": "only for statistics",
+    "core/state/operations.py: execute_batch 9c96c811": (
+        "adds statistics, and a faster loop for DELETEs with the same outcome"
+    ),
     "core/state/operations.py: execute_operations b6e0e43d": (
         "adds statistics, and sets started jobs aside from STARTED_VERSION on"
     ),

@@ -1,6 +1,8 @@
 """The client's types for keys with their revisions, and the requests that read ranges of them."""
 
-from typing import NamedTuple
+from functools import partial
+from operator import attrgetter
+from typing import Final, NamedTuple
 
 from raftkv.client.arguments import NO_END, as_bytes, check_type, range_of_prefix
 from raftkv.client.errors import WrongType, WrongValue
@@ -32,12 +34,17 @@ class Entries(list[Entry]):
     `revision`, `client.watch(..., revision=entries.revision + 1)` returns all later changes."""
 
 
+_fields_of: Final = attrgetter("key", "value", "mod_revision", "create_revision", "version", "lease")
+_new_entry: Final = partial(tuple.__new__, Entry)
+"""Like `Entry._make`, but runs no Python code. That halves the time of decoding a large range."""
+
+
 def entry_of(found: KeyValue) -> Entry:
-    return Entry(found.key, found.value, found.mod_revision, found.create_revision, found.version, found.lease)
+    return _new_entry(_fields_of(found))
 
 
 def entries_of(response: RangeResponse) -> Entries:
-    entries = Entries(map(entry_of, response.kvs))
+    entries = Entries(map(_new_entry, map(_fields_of, response.kvs)))
     entries.revision = response.header.revision
     return entries
 

@@ -10,8 +10,7 @@ from typing import Final
 
 from raftkv.client.errors import Compacted, NotApplied
 from raftkv.client.failures import FailureKind, kind_of
-from raftkv.client.keys.entries import Entry
-from raftkv.client.keys.many_keys import read_step
+from raftkv.client.keys.entries import Entries, entries_of
 from raftkv.client.store import RemoteStore
 from raftkv.common.protocol.key_ranges import prefix_range
 from raftkv.common.system.unpatched_clock import monotonic
@@ -19,10 +18,11 @@ from raftkv.wire.etcd.kv_pb2 import KeyValue
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest, RangeResponse
 
 _PAGE_BYTES: Final = 2 << 20
-"""The size at which `read_in_pages` aims. Several clients can read such pages at once from the smallest node."""
-_FIRST_PAGE_KEYS: Final = 16
+"""The size at which `Pages` aims. Several clients can read such pages at once from the smallest node."""
+_FEW_KEYS: Final = 16
+"""The most keys in the first page, and in the page after a timeout."""
 _SCANNED_KEYS: Final = 1000
-"""The most keys in a page of `Client.scan`."""
+"""The most keys in a page of an `EntryScan`. The leader reads so many without copying its index."""
 _GROWTH: Final = 4
 """The most by which the number of keys grows from one page to the next, and by which it falls after a refusal."""
 _REPLACED: Final = "the cluster was replaced while its keys were read; try again"
@@ -79,30 +79,39 @@ async def read_in_pages(read: Read, request: RangeRequest, patience_s: float) ->
 
 
 async def _read_at_one_revision(read: Read, request: RangeRequest) -> RangeResponse:
-    pages = Pages(read, request)
-    first = await pages.next_page()
+    pages = Pages(request)
+    first = await pages.next_page(read)
     whole = RangeResponse(header=first.header, kvs=first.kvs)
     while pages.has_more:
-        whole.kvs.extend((await pages.next_page()).kvs)
+        whole.kvs.extend((await pages.next_page(read)).kvs)
     return whole
 
 
 class Pages:
-    """Reads the current keys of a range in ascending order, all at the revision of the first page."""
+    """Reads the current keys of a range in ascending order, all at the revision of the first page.
 
-    def __init__(self, read: Read, request: RangeRequest) -> None:
-        self._read = read
+    The leader ends a page at `max_bytes`, but one of 2.0.0 ignores this field. So the size of each page also decides
+    how many keys the next one may have.
+    """
+
+    def __init__(self, request: RangeRequest) -> None:
         self._rest = RangeRequest()
         self._rest.CopyFrom(request)
+        self._rest.max_bytes = _PAGE_BYTES
         self._left = request.limit or sys.maxsize
-        self._count = _FIRST_PAGE_KEYS
+        self._count = _FEW_KEYS
         self._cluster_id = 0
         self.has_more = True
 
-    async def next_page(self, max_keys: int = sys.maxsize) -> RangeResponse:
+    @property
+    def revision(self) -> int:
+        """The revision of all pages; 0 before the first."""
+        return self._rest.revision
+
+    async def next_page(self, read: Read, max_keys: int = sys.maxsize) -> RangeResponse:
         """Raises NotApplied, with the code OUT_OF_RANGE if the revision is compacted or the cluster was replaced."""
         rest = self._rest
-        page = await self._read_what_fits(min(self._count, self._left, max_keys))
+        page = await self._read_what_fits(read, min(self._count, self._left, max_keys))
         if not rest.revision:
             rest.revision = page.header.revision
             self._cluster_id = page.header.cluster_id
@@ -112,60 +121,38 @@ class Pages:
         self.has_more = page.more and self._left > 0
         if self.has_more:
             rest.key = page.kvs[-1].key + b"\0"
-            self._count = max(min(rest.limit * _GROWTH, rest.limit * _PAGE_BYTES // page.ByteSize()), 1)
+            self._count = max(min(rest.limit * _GROWTH, len(page.kvs) * _PAGE_BYTES // page.ByteSize()), 1)
         return page
 
-    async def _read_what_fits(self, count: int) -> RangeResponse:
+    async def _read_what_fits(self, read: Read, count: int) -> RangeResponse:
         while True:
             self._rest.limit = count
             try:
-                return await self._read(self._rest)
+                return await read(self._rest)
             except NotApplied as error:
-                if count == 1 or not exceeds_memory(error):
+                if count > 1 and exceeds_memory(error):
+                    count = max(count // _GROWTH, 1)
+                elif count > _FEW_KEYS and error.code == "DEADLINE_EXCEEDED":  # the link may be too slow for the page
+                    count = _FEW_KEYS
+                else:
                     raise
-                count = max(count // _GROWTH, 1)
 
 
 class EntryScan:
-    """The entries of a range at one revision, for `Client.scan`.
+    """The entries of a range at one revision, in pages that need little memory, for `Client.scan` and EXPORT."""
 
-    A request for a range cannot limit the bytes of its response, and large values may follow small ones. So the pages
-    have only keys, and their values are read as for `get_many`, whose responses the leader limits.
-    """
+    def __init__(self, request: RangeRequest) -> None:
+        self._pages = Pages(request)
 
-    def __init__(self, store: RemoteStore, request: RangeRequest) -> None:
-        request.keys_only = True
-        self._store = store
-        self._pages = Pages(store.range, request)
-        self._keys: list[KeyValue] = []
-        """The keys of the current page whose values have not been read yet."""
-        self._revision = 0
-        self._identity: object = None
-
-    async def next_entries(self) -> list[Entry]:
+    async def next_entries(self, store: RemoteStore) -> Entries:
         """Return the next entries, or an empty list at the end."""
+        if not self._pages.has_more:
+            return Entries()
         try:
-            if not self._keys and self._pages.has_more:
-                page = await self._pages.next_page(_SCANNED_KEYS)
-                self._keys = page.kvs[:]
-                self._revision = self._revision or page.header.revision
-                self._identity = self._store.cluster.search.identity
-            return await self._read_values() if self._keys else []
+            return entries_of(await self._pages.next_page(store.range, _SCANNED_KEYS))
         except NotApplied as error:
             if error.code != "OUT_OF_RANGE":
                 raise
-            text = f"the cluster no longer has revision {self._revision}, at which the scan began: begin another scan"
-            raise Compacted(self._revision + 1, text) from None
-
-    async def _read_values(self) -> list[Entry]:
-        store = self._store
-        keys = [each.key for each in self._keys]
-        response = await read_step(store, keys, self._revision, monotonic() + store.timeout)
-        if store.cluster.search.identity is not self._identity:
-            raise NotApplied(_REPLACED, "OUT_OF_RANGE")
-        count = len(response.found)
-        done, self._keys = self._keys[:count], self._keys[count:]
-        return [
-            Entry(each.key, value, each.mod_revision, each.create_revision, each.version, each.lease)
-            for each, value in zip(done, response.values, strict=True)
-        ]
+            revision = self._pages.revision
+            text = f"the cluster no longer has revision {revision}, at which the scan began: begin another scan"
+            raise Compacted(revision + 1, text) from None

@@ -5,9 +5,10 @@ events, the client begins it again where it ended, and the member sends the miss
 """
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import filterfalse
+from operator import attrgetter
 from typing import Final, Literal, NamedTuple
 
 from raftkv.client.discovery.search import gave_up
@@ -30,6 +31,7 @@ _EVENT_BYTES: Final = 300
 _MAX_BOUND_BYTES: Final = 1 << 20
 """No member accepts a range with a longer bound, whatever its MAX_KEY_BYTES. The request could exceed the transport's
 limit, which would end the stream of all watches. A single key needs no check, since a watch first reads it."""
+_DELETE: Final = kv.Event.DELETE
 
 
 class Event(NamedTuple):
@@ -46,6 +48,10 @@ class Event(NamedTuple):
     """The revision of the change. All events of a transaction have the same revision."""
     previous: bytes | None = None
     """The previous value, if the watch was created with `previous`, and there was one."""
+
+
+_new_event: Final = partial(tuple.__new__, Event)
+"""Like `Event._make`, but runs no Python code, and so takes half the time."""
 
 
 class Feed(RemoteWatcher):
@@ -113,9 +119,17 @@ class Feed(RemoteWatcher):
     def pop(self) -> Event:
         """Remove and return the next event. There must be one."""
         event = self.events.popleft()
-        self._bytes -= _size(event)
+        self._bytes -= _size([event])
         self._go_on()
         return event
+
+    def pop_all(self) -> list[Event]:
+        """Remove and return all events."""
+        events = [*self.events]
+        self.events.clear()
+        self._bytes = 0
+        self._go_on()
+        return events
 
     async def catch_up(self) -> None:
         """Wait until the reader has taken the events of all changes acknowledged before the call. Raises NotApplied."""
@@ -140,7 +154,8 @@ class Feed(RemoteWatcher):
     # ---- called by the hub -------------------------------------------------------------------------------------------
 
     def take(self, events: Iterable[kv.Event]) -> None:
-        self._add(_event(event, self._hides_tickets) for event in events if event.kv.mod_revision >= self._first)
+        decoded = [_event(event, self._with_previous, self._hides_tickets) for event in events]
+        self._add([event for event in decoded if event.revision >= self._first])
         if self._bytes > _MAX_WAITING_BYTES:
             self._hub.remove(self)
             self._is_paused = True
@@ -184,10 +199,9 @@ class Feed(RemoteWatcher):
             self._is_paused = False
             self._hub.add(self)
 
-    def _add(self, events: Iterable[Event]) -> None:
-        for event in events:
-            self.events.append(event)
-            self._bytes += _size(event)
+    def _add(self, events: list[Event]) -> None:
+        self.events.extend(events)
+        self._bytes += _size(events)
         self._news.set()
 
     def _end(self, error: Error) -> None:
@@ -224,21 +238,25 @@ def _open_feed(
     return Feed(hub_of(store), *keys, revision, previous, state, hides_tickets)
 
 
-def _size(event: Event) -> int:
-    return _EVENT_BYTES + len(event.key) + len(event.value or b"") + len(event.previous or b"")
+def _size(events: list[Event]) -> int:
+    size = _EVENT_BYTES * len(events)
+    for _, key, value, _, previous in events:
+        size += len(key) + len(value or b"") + len(previous or b"")
+    return size
 
 
-def _event(event: kv.Event, hides_tickets: bool) -> Event:
-    previous = event.prev_kv.value if event.HasField("prev_kv") else None
-    if event.type == kv.Event.DELETE or (hides_tickets and is_ticket(event.kv)):
-        return Event("delete", event.kv.key, None, event.kv.mod_revision, previous)
-    return Event("put", event.kv.key, event.kv.value, event.kv.mod_revision, previous)
+def _event(event: kv.Event, with_previous: bool, hides_tickets: bool) -> Event:
+    item = event.kv
+    previous = event.prev_kv.value if with_previous and event.HasField("prev_kv") else None
+    if event.type == _DELETE or (hides_tickets and is_ticket(item)):
+        return _new_event(("delete", item.key, None, item.mod_revision, previous))
+    return _new_event(("put", item.key, item.value, item.mod_revision, previous))
 
 
-def _state(items: Iterable[kv.KeyValue], revision: int) -> Iterator[Event]:
+def _state(items: Iterable[kv.KeyValue], revision: int) -> list[Event]:
     """Convert the existing keys to events. The first is a "reset" at `revision`, the revision that the watch had
     reached before. A "put" for each key follows, sorted by revision. With this order, a program that stops in the
     middle can begin again at the revision of the last event that it has seen."""
-    yield Event("reset", b"", None, max(revision, 1))
-    for item in sorted(items, key=lambda item: item.mod_revision):
-        yield Event("put", item.key, item.value, item.mod_revision)
+    puts = [_new_event(("put", item.key, item.value, item.mod_revision, None)) for item in items]
+    puts.sort(key=attrgetter("revision"))
+    return [Event("reset", b"", None, max(revision, 1)), *puts]

@@ -142,7 +142,7 @@ class _Copy(Mapping[bytes, bytes]):
 
     def _adopt(self, feed: Feed) -> None:
         self._has_pending = Signal()
-        self._apply([feed.pop() for _ in range(len(feed.events))])
+        self._apply(feed.pop_all())
         # After a fork, keep the pending changes, so that `on_change` gets the changes since the fork.
         if not self._is_inherited():
             self._pending.clear()
@@ -178,7 +178,7 @@ class _Copy(Mapping[bytes, bytes]):
     async def _follow(self, feed: Feed) -> None:
         try:
             while await feed.wait():
-                self._apply([feed.pop() for _ in range(len(feed.events))])
+                self._apply(feed.pop_all())
         except Error as error:
             if error.code != "CANCELLED":  # else the client or the mirror is closed
                 self._error = error._copy()
@@ -187,23 +187,19 @@ class _Copy(Mapping[bytes, bytes]):
     def _apply(self, events: list[Event]) -> None:
         is_reset = False
         values: dict[bytes, bytes | None] = {}
-        for event in events:
-            if event.kind == "reset":
+        for kind, key, value, _, _ in events:
+            if kind == "reset":
                 is_reset = True
                 values.clear()
             else:
-                values[event.key] = event.value
-        items = self._items
-        changed = {key: items.get(key) for key in values}
-        if is_reset:
-            changed.update(_snapshot(items))
-            items = {None: 0}
+                values[key] = value
+        if self._on_change is not None:
+            for key in [*values, *_snapshot(self._items)] if is_reset else values:
+                self._pending.setdefault(key, self._items.get(key))
+            self._has_pending.set()
+        items: _Items = {None: 0} if is_reset else self._items
         _update(items, values)
         self._items = items
-        if self._on_change is not None:
-            for key, value in changed.items():
-                self._pending.setdefault(key, value)
-            self._has_pending.set()
 
     async def _call_back(self, on_change: OnChange) -> None:
         while True:

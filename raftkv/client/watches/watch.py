@@ -101,8 +101,7 @@ class AsyncWatch:
         seconds."""
         feed = self._opened()
         has_events = await feed.wait(timeout)
-        while feed.events:
-            events.append(feed.pop())
+        events.extend(feed.pop_all())
         return has_events
 
 
@@ -144,12 +143,12 @@ class Watch(Blocking[AsyncWatch]):
     def next(self, timeout: Seconds | None = None) -> Event | None:
         """The next event; None if there is none within `timeout` seconds."""
         self._twin._check_process()
-        until = monotonic() + as_seconds("timeout", timeout or 0)
+        until = None if timeout is None else monotonic() + as_seconds("timeout", timeout or 0)
         while True:
             try:
                 return self._events.popleft()
             except IndexError:
-                left = None if timeout is None else max(until - monotonic(), 0.0)
+                left = None if until is None else max(until - monotonic(), 0.0)
                 if not self._portal.run(self._twin.read_into(self._events, left)):
                     return None
 

@@ -48,14 +48,12 @@ def key_value_head(
     """Encode a field with this tag whose message is a KeyValue, up to its value. The caller appends the value, and
     `lease`, which is empty or the result of `lease_field`. So a list copies each value only once."""
     key_bytes = len(key)
-    if 0 < key_bytes < 0x4000 and 0 < version < 0x4000 and 0 < value_bytes < 0x4000:
-        begin = b"\x0a%b%b\x10%b\x18%b\x20%b\x2a%b" % (
-            _SHORT[key_bytes],
-            key,
-            _SHORT[created] if created < 0x4000 else _varint(created),
-            _SHORT[modified] if modified < 0x4000 else _varint(modified),
-            _SHORT[version],
-            _SHORT[value_bytes],
+    if 0 < key_bytes < 0x4000 and 0 < version < 0x4000 and value_bytes < 0x4000:
+        first = _SHORT[created] if created < 0x4000 else _varint(created)
+        last = first if modified == created else _varint(modified)
+        value_head = b"\x2a" + _SHORT[value_bytes] if value_bytes else b""
+        begin = b"".join(
+            (b"\x0a", _SHORT[key_bytes], key, b"\x10", first, b"\x18", last, b"\x20", _SHORT[version], value_head)
         )
     else:
         fields: list[int] = []

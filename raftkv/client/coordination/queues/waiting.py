@@ -56,7 +56,7 @@ class JobWait:
     async def _await_deletion(self, feed: Feed) -> None:
         """Return when the job's key has been deleted, or is missing from the state."""
         while await feed.wait(self._left()):
-            events = [feed.pop() for _ in range(len(feed.events))]
+            events = feed.pop_all()
             for event in events:
                 if event.kind != "delete":  # after a reset, the cluster may have been restored to an earlier revision
                     self._pending_at = event.revision if event.kind == "put" else 0

@@ -35,6 +35,11 @@ _KEYS_BETWEEN_PAUSES: Final = 2000
 def encoded_key_value(tag: int, key: bytes, record: bytes, with_value: bool = True) -> bytes:
     """Encode a field with this tag whose message is the key's KeyValue. The record may be that of a deletion. The API
     counts revisions from 1, the store from 0."""
+    if record[FLAGS_AT] < 0x80:  # the fast path, for a key without a lease
+        created, modified, version = unpack_head(record)
+        value = record[VALUE_AT:] if with_value else b""
+        created = to_etcd(created) if version else 0
+        return key_value_head(tag, key, created, to_etcd(modified), version, len(value), b"") + value
     value = value_of(record) if with_value else b""
     head, lease = _around_value(tag, key, record, len(value))
     return b"".join((head, value, lease))
@@ -51,7 +56,11 @@ class KeyValues:
     """The field `kvs` of a RangeResponse, or another one with this `tag`. It only refers to its records, which never
     change, so any thread can encode it later, in pieces."""
 
-    def __init__(self, items: Iterable[tuple[bytes, bytes]], with_value: bool, tag: int = KVS) -> None:
+    def __init__(
+        self, items: Iterable[tuple[bytes, bytes]], with_value: bool, tag: int = KVS, max_bytes: int = 0
+    ) -> None:
+        """Once the pieces have `max_bytes`, the further items are left out; 0: no limit."""
+        self.is_truncated = False
         self._tag = tag
         self._with_value = with_value
         keys: list[bytes] = []  # with a list of a million pairs, the garbage collector would stop all threads for 0.1 s
@@ -70,6 +79,9 @@ class KeyValues:
                 self._end_piece(size)
                 size = 0
                 count = 0
+                if 0 < max_bytes <= self.size:
+                    self.is_truncated = True
+                    break
             keys.append(key)
             records.append(record)
             size += len(key) + (len(record) if with_value else VALUE_AT)
@@ -111,13 +123,13 @@ class KeyValues:
         tag = self._tag
         with_value = self._with_value
         for key, record in zip(self._keys[begin:end], self._records[begin:end], strict=True):
-            if with_value and record[FLAGS_AT] < 0x80:  # the fast path, in which a large range spends most of its time
+            if record[FLAGS_AT] < 0x80:  # the fast path, in which a large range spends most of its time
                 created, modified, version = unpack_head(record)
-                size = len(record) - VALUE_AT
+                size = len(record) - VALUE_AT if with_value else 0
                 parts.append(key_value_head(tag, key, to_etcd(created), to_etcd(modified), version, size, b""))
                 if size > _COPIED_BYTES:
                     parts.append(memoryview(record)[VALUE_AT:])
-                else:
+                elif size:
                     parts.append(record[VALUE_AT:])
             else:
                 parts.append(encoded_key_value(tag, key, record, with_value))

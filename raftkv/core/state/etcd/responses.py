@@ -48,9 +48,9 @@ class RangeReader:
         self.has_too_many_keys = False
         self._ranges = self._keys = self._size = 0
 
-    def read(self, store: Store | RangeCopy, request: rpc.RangeRequest) -> rpc.RangeResponse:
-        """Read a range. The response has no header, and lacks its keys if they went to `left_out` or `put_off`. Raises
-        RpcError."""
+    def read(self, store: Store | RangeCopy, request: rpc.RangeRequest, max_bytes: int = 0) -> rpc.RangeResponse:
+        """Read a range. The response has no header, and lacks its keys if they went to `left_out` or `put_off`.
+        `max_bytes` is as for `KeyValues`. Raises RpcError."""
         number = self._ranges
         self._ranges += 1
         if self._keys >= MAX_KEYS_OF_TRANSACTION:
@@ -66,7 +66,9 @@ class RangeReader:
             self._keys += copy.key_count
             return rpc.RangeResponse()
         response, items = select_range(store, request)
-        found = KeyValues(items, not request.keys_only)
+        found = KeyValues(items, not request.keys_only, max_bytes=max_bytes)
+        if found.is_truncated:
+            response.more = True
         self._keys += response.count if request.range_end and visits_all(request) else len(found)
         self._add(number, found, response)
         return response
@@ -94,7 +96,7 @@ class RangeReader:
 def range_response(store: Store | RangeCopy, request: rpc.RangeRequest) -> rpc.RangeResponse | LargeResponse:
     """Like `read_range`, but copies at most SMALL_BYTES."""
     reader = RangeReader()
-    response: rpc.RangeResponse | LargeResponse = reader.complete(reader.read(store, request))
+    response: rpc.RangeResponse | LargeResponse = reader.complete(reader.read(store, request, request.max_bytes))
     return response
 
 

@@ -31,6 +31,7 @@ from raftkv.common.rpc.call import Call, at_end
 from raftkv.common.rpc.errors import RpcError
 from raftkv.core.replica.inputs import FollowerWaits, NotLeader, Unknown
 from raftkv.core.state.etcd.responses import LargeResponse
+from raftkv.core.state.pauses import join_slowly
 from raftkv.core.state.record import value_of
 from raftkv.core.state.store import Found
 from raftkv.server.api.authenticator import refusal_of
@@ -100,6 +101,9 @@ CALLS: Final[Mapping[str, tuple[type[Message], Callable[[Server], Method]]]] = {
     "RenewLeases": (wire.RenewLeasesRequest, lambda server: server.leases.renew_many),
 }
 """What `ClientRequest.call` can name -> (type of the request, the server's method)."""
+_UNMEASURED_BYTES: Final = 4 << 20
+"""A range up to this size is copied into its reply. Measuring it first saves the copies, but takes as long as
+encoding it."""
 _KINDS: Final = {name: kind_of_method(name) for name in (*CALLS, "Wait")}
 _CHANGES: Final = ("LeaseKeepAlive", "RenewLeases", "Wait")
 """The calls that change something. Their responses are short, and are sent even if the memory for responses is full: a
@@ -359,6 +363,10 @@ class StreamRequests:
             self._respond(wire.ClientReply(id=request.id, results=[result], details=text), reserved)
 
     def _respond_large(self, id: int, response: LargeResponse) -> None:
+        if response.size <= _UNMEASURED_BYTES:
+            result = wire.OperationResult(response=join_slowly(response.pieces()))
+            self._respond(wire.ClientReply(id=id, results=[result]), response.size)
+            return
         measure(response)
         reply = wire.ClientReply(id=id, results=[wire.OperationResult(response=LARGE)])
         self._respond(reply, response.size, partial(with_responses, [response]))

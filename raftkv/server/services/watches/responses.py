@@ -52,11 +52,14 @@ class Encoder:
         some: list[bytes] = []
         size = 0
         last = 0
+        with_previous = watcher.with_previous
         for revision, group in groupby(changes, lambda change: mod_revision_of(change.record)):
             same = list(group)
-            if watcher.with_previous and len(same) > 1:
+            if with_previous and len(same) > 1:
                 same = _seen_as_one(same)
-            events = [self._encode(change, watcher.with_previous) for change in same if _is_wanted(watcher, change)]
+            if watcher.no_puts or watcher.no_deletions:
+                same = [change for change in same if _is_wanted(watcher, change)]
+            events = [self._encode(change, with_previous) for change in same]
             grown = sum(map(len, events))
             if some and size + grown > _MAX_RESPONSE_BYTES:
                 responses += self._responses(some, last, watcher.in_fragments)
@@ -99,8 +102,6 @@ def _seen_as_one(changes: list[Change]) -> list[Change]:
 
 
 def _is_wanted(watcher: KeyWatcher, change: Change) -> bool:
-    if not (watcher.no_puts or watcher.no_deletions):
-        return True
     return not (watcher.no_puts if version_of(change.record) else watcher.no_deletions)
 
 

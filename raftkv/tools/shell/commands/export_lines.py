@@ -8,13 +8,14 @@ from datetime import UTC, datetime
 from typing import Any, BinaryIO, Final, NamedTuple
 
 from raftkv.common.protocol.operations import MAX_TTL_S
-from raftkv.common.protocol.queue_keys import FAILED, JOBS, split_key
+from raftkv.common.protocol.queue_keys import FAILED, IN_QUEUES, JOBS, split_key
 from raftkv.common.system.text_file import has_foreign_bytes, read_lines
 from raftkv.tools.console.words import UsageError, to_bytes
 
 _BASE64: Final = "_base64"
 _FIELDS: Final = {"key", "key" + _BASE64, "value", "value" + _BASE64, "ttl", "deadline", "created"}
 _SHORT_LINE: Final = 1 << 20
+_to_json: Final = json.JSONEncoder(ensure_ascii=False).encode
 
 
 class ExportedKey(NamedTuple):
@@ -30,27 +31,28 @@ class ExportedKey(NamedTuple):
 
 
 def encode_line(exported: ExportedKey) -> bytes:
-    """Return the key's line, without a line end."""
-    fields: dict[str, str | int] = {**_field("key", exported.key), **_field("value", exported.value)}
-    if exported.ttl is not None:
-        fields["ttl"] = exported.ttl
-    if exported.deadline is not None:
-        deadline = datetime.fromtimestamp(exported.deadline, UTC)
-        fields["deadline"] = deadline.isoformat(timespec="milliseconds").replace("+00:00", "Z")
-    if split_key(exported.key)[1] in (JOBS, FAILED):
-        fields["created"] = exported.created
-    return json.dumps(fields, ensure_ascii=False).encode()
+    """Return the key's line, without a line end. `json.dumps` would take three times as long."""
+    key, value, created, ttl, deadline = exported
+    fields = f"{_field('key', key)}, {_field('value', value)}"
+    if ttl is not None:
+        fields += f', "ttl": {ttl}'
+    if deadline is not None:
+        time = datetime.fromtimestamp(deadline, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+        fields += f', "deadline": "{time}"'
+    if key.find(IN_QUEUES) >= 0 and split_key(key)[1] in (JOBS, FAILED):
+        fields += f', "created": {created}'
+    return f"{{{fields}}}".encode()
 
 
-def _field(name: str, data: bytes) -> dict[str, str]:
+def _field(name: str, data: bytes) -> str:
     """Return a JSON field with the data as text, or in Base64 if it is not UTF-8.
 
     Unlike `--json`, this avoids lone surrogates: tools such as jq replace them, which would change the data.
     """
     try:
-        return {name: data.decode()}
+        return f'"{name}": {_to_json(data.decode())}'
     except UnicodeDecodeError:
-        return {name + _BASE64: b64encode(data).decode()}
+        return f'"{name}{_BASE64}": "{b64encode(data).decode()}"'
 
 
 def parse_lines(source: BinaryIO, progress: Callable[[int], None]) -> dict[bytes, ExportedKey]:

@@ -5,9 +5,10 @@ import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager
+from itertools import batched
 from pathlib import Path
+from typing import Final
 
-from raftkv.client.arguments import range_of_prefix
 from raftkv.client.client import Client
 from raftkv.client.internal import run_on_store
 from raftkv.client.store import RemoteStore
@@ -24,6 +25,9 @@ from raftkv.tools.shell.commands.importing import BATCH_BYTES, Import
 from raftkv.tools.shell.commands.keys import read_pages
 from raftkv.tools.shell.commands.old_keys import OldKeyAt, from_backup, from_history, live_keys, restorable
 from raftkv.tools.shell.responses import JsonLines, notify
+
+_LEASES_AT_ONCE: Final = 500
+"""The limit of `RemoteStore.times_to_live`."""
 
 
 def export_keys(
@@ -69,9 +73,9 @@ def _export_current(client: Client, prefix: bytes, progress: Callable[[int], Non
     # Lease -> the fields ttl and deadline of its keys, or None if the lease is gone.
     expiries: dict[int, tuple[int | None, float | None] | None] = {0: (None, None)}
     revision = count = 0
-    for page in read_pages(client, *range_of_prefix(prefix)):
+    for page in read_pages(client, prefix):
         revision = revision or page.revision
-        if leases := [*{entry.lease for entry in page if entry.lease not in expiries}]:
+        for leases in batched({entry.lease for entry in page if entry.lease not in expiries}, _LEASES_AT_ONCE):
             for lease, seconds in zip(leases, run_on_store(client, RemoteStore.times_to_live, leases), strict=True):
                 expiries[lease] = None if seconds is None else (max(seconds, 1), time.time() + seconds)
         # A key's lease may be gone because the key was overwritten or deleted after the exported revision, although it
@@ -80,7 +84,8 @@ def _export_current(client: Client, prefix: bytes, progress: Callable[[int], Non
         former = live_keys(client, unknown[0], unknown[-1], revision) if unknown else {}
         keys = []
         for entry in page:
-            if is_started_hold(entry.key, entry.value):  # the mark counts however long its lease lasts
+            # The mark of a started job counts however long its lease lasts.
+            if not entry.lease or is_started_hold(entry.key, entry.value):
                 keys.append(ExportedKey(entry.key, entry.value, entry.created_revision))
             elif (expiry := expiries[entry.lease]) is not None:
                 keys.append(ExportedKey(entry.key, entry.value, entry.created_revision, *expiry))

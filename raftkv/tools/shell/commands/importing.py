@@ -15,7 +15,7 @@ from contextlib import suppress
 from itertools import batched
 from typing import Any, Final, NamedTuple
 
-from raftkv.client.arguments import as_bytes, checked_ttl, range_of_prefix
+from raftkv.client.arguments import as_bytes, checked_ttl
 from raftkv.client.client import Client
 from raftkv.client.coordination.queues.queue import job_put
 from raftkv.client.errors import Error, NotApplied, OutcomeUnknown
@@ -279,7 +279,7 @@ class Import:
         revisions = {}
         try:
             for name in {split_key(record.key)[0] for record in records if _failed_job_of(record.key)}:
-                for page in read_pages(self._client, *range_of_prefix(name + FAILED)):
+                for page in read_pages(self._client, name + FAILED):
                     for entry in page:
                         if entry.key in failed and entry.value == failed[entry.key].value:
                             revisions[entry.key] = entry.created_revision

@@ -12,17 +12,13 @@ from itertools import islice
 from typing import Any, Final
 
 from raftkv.client.client import Client
-from raftkv.client.errors import Error
 from raftkv.client.internal import run_on_store
-from raftkv.client.keys.entries import Entries
-from raftkv.client.keys.scan import KeyScan
+from raftkv.client.keys.entries import Entries, range_request
+from raftkv.client.keys.scan import EntryScan, KeyScan
 from raftkv.client.watches.feed import Event
 from raftkv.wire.etcd.kv_pb2 import KeyValue
 
 _SCANNED_KEYS: Final = 5000
-_FEW_KEYS: Final = 4
-_PAGE_KEYS: Final = 256
-_PAGE_BYTES: Final = 4 << 20
 
 
 def get(client: Client, key: bytes, revision: int | None = None) -> bytes | None:
@@ -45,28 +41,11 @@ def watch(
     return islice(changes, limit)
 
 
-def read_pages(client: Client, start: bytes, end: bytes, revision: int | None = None) -> Iterator[Entries]:
-    """Yield the range in pages, all at the revision of the first page.
-
-    A request can limit only the number of keys. So the sizes in one page decide the limit of the next, and a page that
-    turns out too large is requested again with few keys.
-    """
-    limit = _FEW_KEYS
-    while True:
-        try:
-            page = client.range(start, end, limit=limit, revision=revision)
-        except Error as error:
-            if limit == _FEW_KEYS or error.code not in ("DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED"):
-                raise
-            limit = _FEW_KEYS
-            continue
-        if not page:
-            return
-        yield page
-        start = page[-1].key + b"\0"
-        revision = revision or page.revision
-        largest = max(len(entry.key) + len(entry.value) for entry in page)
-        limit = max(_FEW_KEYS, min(_PAGE_BYTES // largest, _PAGE_KEYS))
+def read_pages(client: Client, prefix: bytes) -> Iterator[Entries]:
+    """Yield the entries with the prefix in pages, all at the revision of the first page."""
+    scan = EntryScan(range_request(prefix=prefix))
+    while entries := run_on_store(client, scan.next_entries):
+        yield entries
 
 
 def scan_keys(client: Client, prefix: bytes) -> Iterator[KeyValue]:

@@ -7,7 +7,8 @@ from uuid import uuid4
 import pytest
 
 from raftkv import Compacted, Put
-from raftkv.client.internal import call_leader
+from raftkv.client.internal import call_leader, run_on_store
+from raftkv.client.keys.entries import range_request
 from raftkv.client.store import RemoteStore
 from raftkv.wire.etcd.rpc_pb2 import CompactionRequest
 
@@ -46,6 +47,16 @@ def test_scan_needs_little_memory_for_large_values_after_small_ones(client, pref
         client.delete_prefix(f"{prefix}large")
     assert sizes == {3: 3000, 512 << 10: 128}
     assert peak < 56 << 20
+
+
+def test_range_with_max_bytes_ends_early_and_says_that_it_has_more(client, prefix):
+    request = range_request(prefix=prefix)
+    request.max_bytes = 1
+    page = run_on_store(client, RemoteStore.range, request)
+    assert 0 < len(page.kvs) < page.count == 3000
+    assert page.more
+    request.key = f"{prefix}2999".encode()
+    assert not run_on_store(client, RemoteStore.range, request).more
 
 
 def test_scan_never_continues_at_another_revision(client, prefix):

@@ -9,6 +9,7 @@ import pytest
 
 from raftkv import Delete, NotApplied, Put
 from raftkv.client.store import RemoteStore
+from raftkv.tools.shell.commands.export_lines import ExportedKey, encode_line
 from raftkv.tools.shell.commands.exports import export_keys, import_keys
 from raftkv.tools.shell.main import main
 from tests.support.processes import Cluster, free_addresses, wait_until
@@ -52,7 +53,7 @@ def test_export_without_keys_says_so_and_shows_how_to_write_a_file(run, client):
 
 
 def test_export_is_of_one_revision(run, client, monkeypatch):
-    monkeypatch.setattr("raftkv.tools.shell.commands.keys._FEW_KEYS", 1)
+    monkeypatch.setattr("raftkv.client.keys.scan._FEW_KEYS", 1)
     client.transaction(then=[Put("a", "old"), Put("b", "old")])
     pages = export_keys(client)
     next(pages)
@@ -61,20 +62,30 @@ def test_export_is_of_one_revision(run, client, monkeypatch):
 
 
 def test_pages_get_smaller_for_large_values_and_after_a_timeout(run, client, monkeypatch):
-    client.transaction(then=[Put(f"a{n}", "") for n in range(4)])
-    for n in range(10):
-        client.set(f"b{n}", b"v" * 1_000_000)
-    read, limits = client.range, []
+    """The leader ignores `max_bytes` here, as one of 2.0.0 does."""
+    client.transaction(then=[Put(f"a{n:02}", "") for n in range(16)])
+    for n in range(20):
+        client.set(f"b{n:02}", b"v" * 1_000_000)
+    read, limits = RemoteStore.range, []
 
-    def slow_for_many(*bounds, limit, revision):
-        limits.append(limit)
-        if limit > 4:
+    async def slow_for_many(store, request):
+        limits.append(request.limit)
+        if request.limit > 16:
             raise NotApplied("no response in time", "DEADLINE_EXCEEDED")
-        return read(*bounds, limit=limit, revision=revision)
+        request.max_bytes = 0
+        return await read(store, request)
 
-    monkeypatch.setattr(client, "range", slow_for_many)
-    assert sum(len(page.splitlines()) for page in export_keys(client)) == 14
-    assert limits == [4, 256, 4, 4, 4, 4]
+    monkeypatch.setattr(RemoteStore, "range", slow_for_many)
+    assert sum(len(page.splitlines()) for page in export_keys(client)) == 36
+    assert limits == [16, 64, 16, 2, 2]
+
+
+@pytest.mark.parametrize("key", ["plain", 'a"\\\n\0\x7f ä\u2028😀', "q/.jobs/1"])
+def test_exported_line_is_what_the_json_library_writes(key):
+    fields = {"key": key, "value_base64": "/w==", "ttl": 5, "deadline": "1970-01-01T00:00:01.500Z"}
+    fields |= {"created": 7} if ".jobs" in key else {}
+    line = encode_line(ExportedKey(key.encode(), b"\xff", 7, 5, 1.5))
+    assert line.decode() == json.dumps(fields, ensure_ascii=False)
 
 
 @pytest.mark.parametrize(
@@ -136,13 +147,13 @@ def test_import_reads_any_encoding_and_line_end(run, client, tmp_path, encoding,
     assert (client.get("a").decode(), client.get("b")) == ("\u010a\u2028ä", b"2")
 
 
-def test_times_to_live_take_one_call_for_each_page(run, client, monkeypatch):
+def test_times_to_live_take_few_calls(run, client, monkeypatch):
     async def call(store, method, request, *others):
         if method == "LeaseTimeToLive":
             calls.append(request)
         return await original(store, method, request, *others)
 
-    ttls = {f"{number:03}": 1000 * (number + 1) for number in range(300)}
+    ttls = {f"{number:04}": 1000 * (number + 1) for number in range(1000)}
     for future in [client.set_async(key, "", ttl=ttl) for key, ttl in ttls.items()]:
         future.result()
     calls = []
@@ -150,11 +161,11 @@ def test_times_to_live_take_one_call_for_each_page(run, client, monkeypatch):
     monkeypatch.setattr(RemoteStore, "_call", call)
     lines = [json.loads(line) for page in export_keys(client) for line in page.splitlines()]
     assert {line["key"]: line["ttl"] // 1000 * 1000 + 1000 for line in lines} == ttls
-    assert len(calls) == 3
+    assert [len(call.IDs) for call in calls] == [16, 64, 256, 500, 164]
 
 
 def test_key_with_a_time_to_live_is_exported_although_it_changes_meanwhile(run, client, monkeypatch):
-    monkeypatch.setattr("raftkv.tools.shell.commands.keys._FEW_KEYS", 1)
+    monkeypatch.setattr("raftkv.client.keys.scan._FEW_KEYS", 1)
     client.transaction(then=[Put("a", ""), Put("b", "old", ttl=5000), Put("d", "old", ttl=5000)])
     with client.lease(600) as lease:
         client.put("c", "", lease.id)
