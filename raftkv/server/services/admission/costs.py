@@ -27,32 +27,49 @@ _TYPES: Final = {
 type _Ranged = rpc.Compare | rpc.RangeRequest | rpc.DeleteRangeRequest
 
 
-def cost_of_batch(store: Store, batch: bytes) -> int:
-    """Return the cost of a valid batch."""
-    requests: list[Message] = []
-    for code, kind, message, _, _ in decode_fields(batch)[3]:
+def parts_of_batch(store: Store, batch: bytes) -> list[tuple[slice, int]]:
+    """Divide a valid batch into parts that each fit into a wave, or have only one request that visits a range. Returns
+    the positions of each part's operations, and its cost. Returns no part if the batch is cheap."""
+    parts: list[tuple[slice, int]] = []
+    start = end = cost = 0
+    for position, (code, kind, message, _, _) in enumerate(decode_fields(batch)[3]):
+        visits = 0
         if code == _REQUEST and kind in _TYPES:
             with suppress(DecodeError):  # the state machine can't decode it either
-                requests.append(_TYPES[kind].FromString(message))
-    return cost_of(store, requests)
+                visits = _visits_of(store, _TYPES[kind].FromString(message))
+        if not visits:
+            continue
+        if cost and cost + visits > WAVE_VISITS:
+            # The operations since `end` stay with this request: they may grant a lease for it, which must not expire.
+            parts.append((slice(start, end), cost))
+            start = end
+            cost = 0
+        end = position + 1
+        cost += visits
+    return [*parts, (slice(start, None), cost)] if parts or cost > CHEAP_VISITS else []
 
 
-def cost_of(store: Store, requests: list[Message]) -> int:
-    """Return the number of keys that these requests of etcd's API may visit, or 0 if they are cheap."""
-    visits = 0
+def cost_of(store: Store, request: Message) -> int:
+    """Return the number of keys that a request of etcd's API may visit, or 0 if it is cheap."""
+    visits = _visits_of(store, request)
+    return visits if visits > CHEAP_VISITS else 0
+
+
+def _visits_of(store: Store, request: Message) -> int:
+    if isinstance(request, rpc.LeaseRevokeRequest):
+        lease = store.leases.get(request.ID)
+        return 0 if lease is None else len(lease.keys)
     ranges: list[_Ranged] = []
-    for request in requests:
-        if isinstance(request, rpc.TxnRequest):
-            _add_ranges(request, ranges)
-        elif isinstance(request, rpc.DeleteRangeRequest) and request.range_end:
-            ranges.append(request)
-        elif isinstance(request, rpc.LeaseRevokeRequest) and (lease := store.leases.get(request.ID)) is not None:
-            visits += len(lease.keys)
+    if isinstance(request, rpc.TxnRequest):
+        _add_ranges(request, ranges)
+    elif isinstance(request, rpc.DeleteRangeRequest) and request.range_end:
+        ranges.append(request)
     if len(ranges) > _MAX_RANGES:
         return WAVE_VISITS
+    visits = 0
     for each in ranges:
         visits += store.index.rough_count(each.key, None if each.range_end == NO_END else each.range_end)
-    return visits if visits > CHEAP_VISITS else 0
+    return visits
 
 
 def _add_ranges(request: rpc.TxnRequest, ranges: list[_Ranged]) -> None:

@@ -10,7 +10,8 @@ A native write takes these steps, which `LeaderOnly.write` lists from top to bot
 1. Order: write_order.py refuses the batch if it might overtake an earlier one.
 2. Check and authorize: checks.py removes the operations that must not be proposed.
 3. Reserve: a waiter takes the request's memory from the budget.
-4. Propose: `Proposer.propose` queues the entry, as it does for the other policy.
+4. Propose: `Proposer.propose` queues the entry, as it does for the other policy. An expensive batch first waits for
+   its turn (costly_batches.py).
 5. Run: `Proposer.run_round` passes all that the event loop has queued to the replica (node/rounds.py).
 6. Respond: once the entry is applied, the waiter releases the memory, and passes the results to the API.
 

@@ -50,7 +50,7 @@ class CostlyCalls:
         respond: Respond,
     ) -> object:
         """Call the method, at once if the request is cheap. `client` returns what identifies the request's client."""
-        cost = cost_of(self._host.state, [request])
+        cost = cost_of(self._host.state, request)
         # Transactions that only read take turns with other long reads (kv/range_reads.py).
         if not cost or (isinstance(request, rpc.TxnRequest) and check_transaction(request, self._max_operations)):
             return method(request, caller, respond)

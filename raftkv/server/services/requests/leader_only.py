@@ -18,23 +18,24 @@ from raftkv.common.protocol.versions import GUARDS_VERSION
 from raftkv.common.rpc import StatusCode
 from raftkv.common.rpc.errors import RpcError
 from raftkv.common.rpc.sockets.accounts import Account
-from raftkv.core.replica.inputs import Applied, NotLeader, Outcome, Refused, Served, Unknown
+from raftkv.core.replica.inputs import Applied, NotLeader, Outcome, Refused, ReplicaCaller, Served, Unknown
 from raftkv.core.state.entries import proposal_of
 from raftkv.core.state.machine import StateMachine
 from raftkv.core.state.record import lease_of, pack_head
 from raftkv.core.state.sorting import Sorter
 from raftkv.core.state.store import Found
 from raftkv.server.services.admission.budgets import RequestBudget, ResponseBudget
-from raftkv.server.services.admission.costs import cost_of_batch
+from raftkv.server.services.admission.costs import parts_of_batch
 from raftkv.server.services.admission.lease_limit import GRANT_NOTHING, UNCOUNTED_BYTES, LeaseLimit
 from raftkv.server.services.admission.limits import ServiceLimits
-from raftkv.server.services.admission.turns import Turn, Turns
+from raftkv.server.services.admission.turns import Turns
 from raftkv.server.services.auth.authorize import Authorization
 from raftkv.server.services.auth.callers import Caller
 from raftkv.server.services.auth.permissions import ReadKeys, permissions_of_operation
 from raftkv.server.services.failures import NOT_STORABLE
 from raftkv.server.services.host import RunInBackground
 from raftkv.server.services.requests.checks import Checks, Refusals
+from raftkv.server.services.requests.costly_batches import submit_in_parts
 from raftkv.server.services.requests.key_lists import KeyList, find_keys
 from raftkv.server.services.requests.large_takes import LargeTakes, bytes_to_take
 from raftkv.server.services.requests.proposer import Done, Proposer
@@ -49,6 +50,8 @@ _WITH_TTL: Final = codes_where(lambda row: "delay" in row.layout.kinds or {"key"
 _EMPTY: Final = pack_head(0, 0, 1)
 """A record with an empty value."""
 _REQUEST: Final = int(Code.REQUEST)
+_WITHOUT_COST: Final = [(slice(None), 0)]
+"""The parts of a cheap batch that waits only because it must not overtake earlier ones of its stream."""
 
 
 class Requester(Protocol):
@@ -158,16 +161,21 @@ class LeaderOnly:
         waiter = _LeaderOnlyWaiter(self, requester, id, len(logged), finish, is_write=True, taken=taken)
         if self.budget.used > UNCOUNTED_BYTES and codes.translate(None, GRANT_NOTHING):
             waiter.end_grants = self._leases.limit.count_pending(batch)
-        proposal = proposal_of(logged, revision)
         # A forwarded write has had its turn at the follower (costly_calls.py).
         may_cost = _REQUEST in codes and not is_forwarded and self._host.is_leader
-        cost = cost_of_batch(self._host.state, batch) if may_cost else 0
-        if cost or order.stream in self.turns.waiting:
-            propose = partial(self._proposer.propose, proposal, waiter, taken > 0, order.stream)
-            waiter.turn = Turn(order.stream or requester.account.host, cost, propose)
-            self.turns.submit(waiter.turn)
+        parts = parts_of_batch(self._host.state, batch) if may_cost else None
+        if parts or order.stream in self.turns.waiting:
+            propose = partial(self._propose_part, guards, revision, taken > 0, order.stream)
+            client = order.stream or requester.account.host
+            submit_in_parts(self.turns, client, batch, parts or _WITHOUT_COST, propose, waiter)
         else:
-            self._proposer.propose(proposal, waiter, taken > 0, order.stream)
+            self._proposer.propose(proposal_of(logged, revision), waiter, taken > 0, order.stream)
+
+    def _propose_part(
+        self, guards: bytes, revision: int, takes_large_jobs: bool, stream: int, batch: bytes, waiter: ReplicaCaller
+    ) -> None:
+        logged = with_guards(batch, guards) if guards else batch
+        self._proposer.propose(proposal_of(logged, revision), waiter, takes_large_jobs, stream)
 
     def write_text(
         self, requester: Requester, operation: Operation, text: str, respond: Callable[[bytes, Sequence[Result]], None]
@@ -320,8 +328,6 @@ class _LeaderOnlyWaiter:
         self._taken = taken
         self.end_grants: Callable[[], None] | None = None
         """Set if the write's grants of leases count as pending."""
-        self.turn: Turn | None = None
-        """Set if the write is expensive, or has followed one that was waiting."""
 
     def is_waiting(self) -> bool:
         return self._requester.is_waiting()
@@ -343,9 +349,6 @@ class _LeaderOnlyWaiter:
                 requester.fail(self._id, error, self._is_write)
         else:
             requester.fail(self._id, NOT_STORABLE if isinstance(outcome, Refused) else outcome, self._is_write)
-        if self.turn is not None:  # after `fail`, which keeps the stream's later writes from being applied
-            turn, self.turn = self.turn, None
-            service.turns.end(turn)
         if self._taken:
             service.response_budget.release(self._taken, requester.account)
             service.large_takes.add(-self._taken)

@@ -6,13 +6,15 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftkv.common.protocol.operations import Code, Operation, encode_operations
+from raftkv.common.protocol.guards import encode_guard, encode_hold
+from raftkv.common.protocol.operations import Code, Operation, Status, encode_operations
 from raftkv.common.protocol.requests import RequestKind, request_operation
+from raftkv.common.protocol.versions import GUARDS_VERSION
 from raftkv.common.rpc.errors import RpcError
 from raftkv.common.rpc.sockets.accounts import MEMBERS
-from raftkv.core.replica.inputs import Applied, NotLeader, Unknown
+from raftkv.core.replica.inputs import Applied, NotLeader, Refused, Unknown
 from raftkv.server.services import failures
-from raftkv.server.services.admission import turns
+from raftkv.server.services.admission import costs, turns
 from raftkv.server.services.admission.costs import cost_of
 from raftkv.server.services.requests import costly_calls
 from raftkv.server.services.requests.write_order import WriteOrder
@@ -35,6 +37,10 @@ def comparing(key, bounds=ALL):
     """A transaction that compares a range, and writes the key."""
     compare = rpc.Compare(**bounds, target=rpc.Compare.MOD, result=rpc.Compare.GREATER)
     return rpc.TxnRequest(compare=[compare], success=[rpc.RequestOp(request_put=rpc.PutRequest(key=key))])
+
+
+def costly(key):
+    return request_operation(RequestKind.TXN, comparing(key))
 
 
 class Member:
@@ -63,6 +69,22 @@ class Member:
         batch = encode_operations([request_operation(RequestKind.TXN, request)], 0, 0)
         self.server.leader_only.write(stream, name, batch, lambda *_: self.outcomes.append(name), forwarded_at)
 
+    def send_batch(self, stream, operations, guards=b""):
+        """The outcome is the list of the statuses."""
+
+        def respond(batch, refused, results):
+            self.outcomes.append([result.status for result in results])
+
+        numbered = [operation._replace(sequence=number) for number, operation in enumerate(operations, 1)]
+        self.server.leader_only.write(stream, "batch", encode_operations(numbered, 0, 0), respond, guards=guards)
+
+    def apply_next(self):
+        """Apply the first proposed write, and start those whose turn has come."""
+        write = self.proposed.pop(0)
+        write.caller.respond(Applied(self.host.apply(write)))
+        while self.background:
+            self.background.pop(0)()
+
     def call(self, client, name, is_costly=True):
         def respond(outcome):
             self.outcomes.append((name, outcome) if isinstance(outcome, RpcError) else name)
@@ -87,6 +109,7 @@ class Member:
 def member(monkeypatch):
     """Each comparison of ALL is a wave of its own."""
     monkeypatch.setattr(turns, "WAVE_VISITS", 500)
+    monkeypatch.setattr(costs, "WAVE_VISITS", 500)
     return Member()
 
 
@@ -109,7 +132,7 @@ def test_cost_is_the_number_of_visited_keys(message, cost, is_sorted):
     machine = filled()
     if is_sorted:
         machine.index.merge(300)
-    assert cost_of(machine, [message]) == cost
+    assert cost_of(machine, message) == cost
 
 
 def test_revoking_a_lease_costs_its_keys():
@@ -117,7 +140,7 @@ def test_revoking_a_lease_costs_its_keys():
     machine.grant(5, 10)
     for number in range(150):
         machine.write(b"%d" % number, lease=5)
-    assert cost_of(machine, [rpc.LeaseRevokeRequest(ID=5)]) == 150
+    assert cost_of(machine, rpc.LeaseRevokeRequest(ID=5)) == 150
 
 
 def test_streams_take_turns_and_keep_their_order_while_others_pass(member):
@@ -136,6 +159,52 @@ def test_writes_that_fit_share_a_wave():
     for number in range(10):
         member.send(stream, str(number))
     assert len(member.proposed) == 10
+
+
+def test_other_writes_pass_between_the_expensive_requests_of_one_batch(member):
+    stream, find = member.stream(), member.host.machine.find
+    cheap = Operation(Code.SET, b"cheap")
+    member.send_batch(stream, [costly(b"1"), cheap, costly(b"2"), Operation(Code.DELETE, b"missing"), costly(b"3")])
+    member.send(stream, "later", is_costly=False)
+    member.send(member.stream(), "other", is_costly=False)
+    member.apply_next()
+    member.apply_next()
+    assert [key for key in (b"1", b"cheap", b"2", b"3", b"other", b"later") if find(key)] == [b"1", b"other"]
+    assert member.run() == ["other", [Status.DONE] * 3 + [Status.NOT_DONE, Status.DONE], "later"]
+
+
+def test_batch_that_fits_into_a_wave_is_one_entry():
+    member = Member()
+    member.send_batch(member.stream(), [costly(b"%d" % number) for number in range(10)])
+    member.apply_next()
+    assert member.outcomes == [[Status.DONE] * 10]
+
+
+def test_guard_covers_all_parts_of_a_batch(member):
+    member.host.machine.cluster_version = GUARDS_VERSION
+    guard = encode_guard(2, 3, encode_hold(b"lost/7", 7, 2))
+    member.send_batch(member.stream(), [costly(b"%d" % number) for number in range(4)], guard)
+    assert member.run() == [[Status.DONE, Status.FAILED, Status.FAILED, Status.DONE]]
+
+
+@pytest.mark.parametrize(
+    "failure", [NotLeader(2), Refused("the disks are full", True), Unknown("the leader has changed")]
+)
+def test_outcome_of_a_batch_is_unknown_if_a_later_part_fails(member, failure):
+    stream = member.stream()
+    member.send_batch(stream, [costly(b"1"), costly(b"2"), costly(b"3")])
+    member.send(stream, "later", is_costly=False)
+    member.apply_next()
+    member.proposed.pop().caller.respond(failure)
+    assert member.run() == [("batch", Unknown), ("later", NotLeader)]
+    assert member.host.machine.find(b"3") is None
+
+
+def test_batch_has_no_effect_if_its_first_part_is_refused(member):
+    member.send_batch(member.stream(), [costly(b"1"), costly(b"2")])
+    member.proposed.pop().caller.respond(NotLeader(2))
+    assert member.run() == [("batch", NotLeader)]
+    assert member.host.machine.find(b"2") is None
 
 
 def test_calls_take_turns_with_each_other_and_with_streams(member):
