@@ -63,7 +63,9 @@ HARMLESS = {
         "differs only for limits and takes by prefix, from version 12 on"
     ),
     "core/state/coordination/queues.py: return_job 974faf56": "only from STARTED_VERSION on",
-    "core/state/coordination/queues.py: settle_orders 2bcb70b8": "deletes a result only from RESULTS_VERSION on",
+    "core/state/coordination/queues.py: settle_orders 3ad082a2": (
+        "deletes a result only from RESULTS_VERSION on, and many orders at once in the same order as one by one"
+    ),
     "core/state/entries.py: _GROUPED 7245e879": "only the leader reads it",
     "core/state/entries.py: decode_writes dd0d9234": "guards are malformed before GUARDS_VERSION, as in the release",
     "core/state/etcd/leases.py: _is_bounded 6c25c14f": "calls has_heartbeat_lease, which was renamed",
@@ -74,6 +76,7 @@ HARMLESS = {
     "core/state/etcd/responses.py: range_response 9b676066": "no transaction passes `max_bytes`",
     "core/state/etcd/transactions.py: _Transaction.run dfa3f45b": "only passes its puts to `delete_keys`",
     "core/state/etcd/writes.py: _FEW_KEYS 1c98e553": "only chooses between two ways to the same state",
+    "core/state/etcd/transactions.py: _compare fb7c836f": "a key without a lease has the lease 0, like a missing key",
     "core/state/etcd/writes.py: delete_keys 3158c911": "only tells `delete_all` which range stays empty",
     "core/state/machine.py: StateMachine._adopt_settings dd8ac58c": "limits count only from LIMITS_VERSION on",
     "core/state/machine.py: StateMachine._apply_operations b05c05db": "guards count only from GUARDS_VERSION on",
@@ -94,7 +97,9 @@ HARMLESS = {
     ),
     "core/state/store.py: Store.__init__ 60510c99": "only for statistics",
     "core/state/store.py: Store._index_if_delay 74db782e": "only the leader's proposals depend on `delays`",
-    "core/state/store.py: Store.delete_all 0c2cca66": "only for statistics",
+    "core/state/store.py: Store.delete_all c652acf4": (
+        "updates the same indexes in bulk, and skips only the orphans whose keys the same range deletes"
+    ),
     "core/state/store.py: Store.restore_keys 82dfee07": "limits count only from LIMITS_VERSION on",
 }
 """The definitions that differ from the last release's, each with one line on why no replica can diverge, such as

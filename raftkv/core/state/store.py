@@ -547,8 +547,9 @@ class Store:
         """Delete these keys, which must all exist, and return their records.
 
         `is_range` says that they are all keys of a range, as `index.keys` has just returned them. `by_quota` says that
-        they are evicted, and already subtracted from their quotas. `emptied` is the start and the end of the range, if
-        the operation writes nothing into it. Whole queues are then deleted faster.
+        they are evicted, and already subtracted from their quotas. With `emptied`, the keys must be sorted, and those
+        of queues are deleted faster. It is the start and the end of a range that this call leaves without keys, and
+        into which the operation writes nothing. That range may be empty.
         """
         deleted: list[bytes] = []
         leases = self.leases
@@ -587,7 +588,7 @@ class Store:
             for key, record in zip(keys, records, strict=True):
                 self._update_indexes(key, record, None)
             return
-        for key, record in self.jobs.remove_in_bulk(keys, records, emptied[0], emptied[1]):
+        for key, record in self.jobs.remove_in_bulk(keys, records, emptied, self.time_ms):
             self._update_indexes(key, record, None)
         for record in records if self.delays.count else ():
             if record[FLAGS_AT] >= TIMED_FLAGS:

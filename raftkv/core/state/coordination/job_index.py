@@ -54,7 +54,7 @@ _OF_LIMITS: Final = LIMITS.removeprefix(TAKEN), RATE_COUNT.removeprefix(TAKEN)
 _FOLDERS_IN_TAKEN: Final = ORDER, FAILED_ORDER, RESULT, PRIORITY, FAILURE_RECORDS, CRASH_MARKERS
 """The parts of `.taken` that may have a key for each job."""
 _MIN_RUN: Final = 8
-"""Fewer keys of one folder are removed faster one by one."""
+"""Fewer keys of one folder are removed one by one, unless their whole queue is deleted."""
 _ORDER_ITEM_BYTES: Final = 350
 _LIMIT_BYTES: Final = 300
 _LARGE_BYTES: Final = 16 << 10
@@ -349,60 +349,120 @@ class JobIndex:
             self.recent.note_emptied(name, queue.times, time_ms)
 
     def remove_in_bulk(
-        self, keys: list[bytes], records: list[bytes], start: bytes, end: bytes | None
+        self, keys: list[bytes], records: list[bytes], emptied: tuple[bytes, bytes | None], time_ms: int
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Remove the deleted keys of whole queues from the index, much faster than `update`. Yields the other keys and
-        their records, for each of which the caller must call `update` before it asks for the next.
+        """Remove sorted, deleted keys from the index, much faster than `update`. Yields the keys that need `update`,
+        with their records. The caller must call it for each before it asks for the next.
 
-        The keys are the next ones, in order, of the range from `start` to `end`. The operation must delete all of this
-        range, and write nothing into it: no orphan is noted, and the index of a queue is unusable until it is gone."""
+        `emptied` is the start and the end of a range that the operation deletes completely, and into which it writes
+        nothing. For a queue within it no orphan is noted, and its index is unusable until it is gone."""
+        self._time_ms = time_ms
+        start, end = emptied
         at = 0
         while at < len(keys):
-            name, part, _ = split_key(keys[at])
+            name, folder = _folder_of(keys[at])
             following = at + 1
-            if name and part and at + _MIN_RUN <= len(keys) and keys[at + _MIN_RUN - 1].startswith(name + part):
-                folder = next((each for each in _FOLDERS_IN_TAKEN if keys[at].startswith(name + each)), part)
+            if name and folder:
                 following = bisect_left(keys, name + folder[:-1] + b"0", at)  # "0" follows "/"
-                is_whole = start <= name + IN_QUEUES and (end is None or name + b"//" <= end)
-                last = following - 1  # `update` gets the last key, and does what is needed once for the queue
-                if is_whole and self._remove_run(name, folder, keys[at:last], records[at:last]):
-                    at = last
+                run = keys[at:following]
+                if _are_ordinary(name + folder, run, records[at:following]):
+                    if start <= name + IN_QUEUES and (end is None or name + b"//" <= end):
+                        self._remove_with_queue(name, folder, run, records[at:following])
+                        at = following
+                    elif len(run) >= _MIN_RUN and self._remove_from_queue(
+                        name, folder, run[:-1], records[at : following - 1]
+                    ):
+                        at = following - 1  # `update` gets the last key, and does what is needed once for the queue
             for position in range(at, following):
                 yield keys[position], records[position]
             at = following
 
-    def _remove_run(self, name: bytes, folder: bytes, keys: list[bytes], records: list[bytes]) -> bool:
-        """Remove keys of one folder of a queue that is being deleted. Returns False, and does nothing, if one of them
-        may have a further meaning: because of its lease, or because its id contains another folder."""
-        count = len(keys)
-        joined = b"".join(keys)
-        if joined.count(IN_QUEUES) != count * (name + folder).count(IN_QUEUES):
-            return False
-        if 0x80 in [record[FLAGS_AT] for record in records]:
-            return False
-        id_bytes = len(joined) - count * len(name + folder)
-        if folder == FAILED:
-            self.queues[name].failed -= count
+    def _remove_with_queue(self, name: bytes, folder: bytes, keys: list[bytes], records: list[bytes]) -> None:
+        """Remove ordinary keys of one folder of a queue that is being deleted."""
+        if folder != JOBS and folder != FAILED:  # the jobs sort before `.taken`, so they are gone
+            self._subtract_taken_keys(name, folder, keys, records)
+            return
+        queue = self.queues[name]
+        if folder == JOBS:
+            self._subtract_jobs(name, queue, keys, records)
+        else:
+            queue.failed -= len(keys)
+        if not (queue.jobs or queue.failed):
+            self.queues.remove(name)
+            self.recent.note_emptied(name, queue.times, self._time_ms)
+            if self._ready is not None:
+                self._ready.discard(name)
+            if self.changed is not None:
+                self.changed.setdefault(name, 0)
         elif folder == JOBS:
-            queue = self.queues[name]
-            large = sum(map(_size_if_large, records)) if queue.large_bytes else 0
+            times = JobTimes(created_ms=queue.times.created_ms, will_last=queue.times.will_last)
+            self.queues.add(name, QueueIndex(queue.jobs, queue.failed, large_bytes=queue.large_bytes, times=times))
+
+    def _remove_from_queue(self, name: bytes, folder: bytes, keys: list[bytes], records: list[bytes]) -> bool:
+        """Remove ordinary keys of one folder of a queue whose other keys may remain. Returns False, and does nothing,
+        unless they are jobs, or the orders of jobs that are gone."""
+        id_at = len(name + folder)
+        if folder == JOBS:
+            self._remove_jobs(name, keys, records)
+            return True
+        if folder != ORDER:
+            return False
+        # An order's key is also the hold of a job whose id begins with _OF_ORDER, which etcd's API can write.
+        jobs = [prefix + key[id_at:] for prefix in (name + JOBS, name + JOBS + _OF_ORDER) for key in keys]
+        if any(map(self._find, jobs)):
+            return False
+        self._subtract_taken_keys(name, folder, keys, records)
+        return True
+
+    def _remove_jobs(self, name: bytes, keys: list[bytes], records: list[bytes]) -> None:
+        """Like `update` for each deleted job, but it updates only the jobs that remain, and those that were held."""
+        queue = self.queues[name]
+        order = queue.order
+        times = queue.times
+        if not queue.free:
+            times.served_ms = self._time_ms
+        self._subtract_jobs(name, queue, keys, records)
+        id_at = len(name + JOBS)
+        affected: dict[bytes, None] = {}
+        for key, record in zip(keys, records, strict=True):
+            id = key[id_at:]
+            if self._control_keys:
+                self._note_orphan(name, JOBS, id, record)
+            if order is not None:
+                order.blocked.pop(id, None)
+                if (first := order.remove(id)) is not None:
+                    affected[first] = None
+            if id in queue.held or id in times.freed or id in times.retried:
+                affected[id] = None
+            else:
+                affected.pop(id, None)
+        if not order:
+            queue.order = None
+        for id in affected:
+            self._update_job(name, queue, id, True)
+
+    def _subtract_jobs(self, name: bytes, queue: QueueIndex, keys: list[bytes], records: list[bytes]) -> None:
+        queue.jobs -= len(keys)
+        self.heap_bytes -= len(keys) * (_HEAP_ITEM_BYTES - len(name + JOBS)) + sum(map(len, keys))
+        if queue.large_bytes:
+            large = sum(map(_size_if_large, records))
+            queue.large_bytes -= large
             self.large_bytes -= large
             self.largest = self.largest if self.large_bytes else 0
-            self.heap_bytes -= count * _HEAP_ITEM_BYTES + id_bytes
-            times = JobTimes(created_ms=queue.times.created_ms, will_last=queue.times.will_last)
-            rest = QueueIndex(queue.jobs - count, queue.failed, large_bytes=queue.large_bytes - large, times=times)
-            self.queues.add(name, rest)
-        else:  # the jobs sort before `.taken`, so they are gone
-            self.taken_keys -= count
-            self.taken_bytes -= len(joined) + sum(map(len, records))
-            if folder == PRIORITY:
-                self._priority_keys -= count
-            elif folder.startswith(CONTROL) and self._dormant is not None:
-                self._dormant.difference_update(keys)
-            elif folder.startswith(CONTROL):
-                self._control_keys -= count
-                self.heap_bytes -= count * _ORDER_ITEM_BYTES + 2 * id_bytes if folder == ORDER else 0
-        return True
+
+    def _subtract_taken_keys(self, name: bytes, folder: bytes, keys: list[bytes], records: list[bytes]) -> None:
+        count = len(keys)
+        key_bytes = sum(map(len, keys))
+        self.taken_keys -= count
+        self.taken_bytes -= key_bytes + sum(map(len, records))
+        if folder == PRIORITY:
+            self._priority_keys -= count
+        elif folder.startswith(CONTROL) and self._dormant is not None:
+            self._dormant.difference_update(keys)
+        elif folder.startswith(CONTROL):
+            self._control_keys -= count
+            if folder == ORDER:
+                self.heap_bytes -= count * (_ORDER_ITEM_BYTES - 2 * len(name + ORDER)) + 2 * key_bytes
 
     def _note_orphan(self, name: bytes, part: bytes, id: bytes, job: bytes) -> None:
         if self.order_of(name + (ORDER if part == JOBS else FAILED_ORDER) + id, job) is not None:
@@ -500,6 +560,25 @@ class JobIndex:
         if queue.order is not None and queue.order.is_behind(id):
             return None
         return job if self.priority(name, id, job) == priority else None
+
+
+def _folder_of(key: bytes) -> tuple[bytes, bytes]:
+    """Return the name of a key's queue, and the folder that has such a key for each job. The folder is empty for a key
+    that belongs to the whole queue, such as its limits, or to no queue."""
+    name, part, id = split_key(key)
+    if part != TAKEN or id[:1] != b".":
+        return name, part
+    for folder in _FOLDERS_IN_TAKEN:
+        if key.startswith(folder, len(name)):
+            return name, folder
+    return name, b""
+
+
+def _are_ordinary(prefix: bytes, keys: list[bytes], records: list[bytes]) -> bool:
+    """Whether none of the keys with a folder's prefix has a further meaning: because of its lease, or because its id
+    contains another folder."""
+    has_other_folder = b"".join(keys).count(IN_QUEUES) != len(keys) * prefix.count(IN_QUEUES)
+    return not has_other_folder and 0x80 not in [record[FLAGS_AT] for record in records]
 
 
 def _size_if_large(record: bytes | None) -> int:

@@ -58,6 +58,8 @@ _FREE_PAUSES: Final = 1024
 """So many pauses are always admitted, even if the store's limit was lowered or its reserve is exhausted."""
 _FREE_LIMITS: Final = 1024
 """So many queues may always have limits, in the same way."""
+_MANY_ORPHANS: Final = 20
+"""From this number on, it is faster to delete the orders of deleted jobs together."""
 
 _Next = tuple[bytes, bytes, bytes]
 """A queue's name, and the id and the record of its next job."""
@@ -343,6 +345,8 @@ def settle_orders(store: Store) -> None:
     same id is deleted as well."""
     orphans, store.jobs.orphans = store.jobs.orphans, []
     for some in in_pieces(sorted(orphans), store.pause):
+        if len(some) >= _MANY_ORPHANS and _delete_orders_at_once(store, some):
+            continue
         for orphan in some:
             name, part, id, _ = orphan
             if part == RESULT:
@@ -355,6 +359,20 @@ def settle_orders(store: Store) -> None:
             store.delete(key, record, store.revision)
             if (order := decode_order(value_of(record))) and (moved := _moved_order(store, orphan)):
                 store.put(moved, Order(order.key).encode(), 0, store.revision)
+
+
+def _delete_orders_at_once(store: Store, orphans: list[Orphan]) -> bool:
+    """A faster `settle_orders` for sorted orphans. Returns False, and does nothing, unless they are jobs of one queue
+    that have neither failed nor been put again."""
+    name = orphans[0].name
+    if any(orphan.name != name or orphan.part != JOBS for orphan in (orphans[0], orphans[-1])):
+        return False
+    ids = dict.fromkeys([orphan.id for orphan in orphans])
+    if any(map(store.find, [prefix + id for prefix in (name + JOBS, name + FAILED) for id in ids])):
+        return False
+    prefix = name + ORDER
+    store.delete_all([*filter(store.find, [prefix + id for id in ids])], store.revision, emptied=(b"", b""))
+    return True
 
 
 def _delete_earlier_result(store: Store, key: bytes) -> None:

@@ -10,7 +10,15 @@ from raftkv.core.state.etcd.ranges import RangeCopy, keys_in, require_readable, 
 from raftkv.core.state.etcd.responses import LargeResponse, RangeReader
 from raftkv.core.state.etcd.writes import check_puts, delete_keys, put_key
 from raftkv.core.state.pauses import in_pieces, let_others_run
-from raftkv.core.state.record import VALUE_AT, lease_of, mod_revision_of, unpack_head, value_size_of, version_of
+from raftkv.core.state.record import (
+    FLAGS_AT,
+    VALUE_AT,
+    lease_of,
+    mod_revision_of,
+    unpack_head,
+    value_size_of,
+    version_of,
+)
 from raftkv.core.state.store import Store
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
@@ -122,7 +130,11 @@ def _compare(store: Store | RangeCopy, compare: rpc.Compare) -> bool:
     keys = keys_in(store, compare.key, compare.range_end)
     pause = store.pause if isinstance(store, Store) else let_others_run
     for some in in_pieces(keys, pause):
-        if not all(_holds(store.find(key), compare) for key in some):
+        records = [store.find(key) for key in some]
+        if compare.target == rpc.Compare.LEASE:  # keys without a lease all compare like a missing key
+            leased = [record for record in records if record is not None and record[FLAGS_AT] >= 0x80]
+            records = [*leased, None] if len(leased) < len(records) else records
+        if not all(_holds(record, compare) for record in records):
             return False
     return bool(keys) or _holds(None, compare)
 

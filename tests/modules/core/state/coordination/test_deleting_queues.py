@@ -1,7 +1,6 @@
-"""An atomic deletion removes whole queues from the indexes in bulk, with the same outcome as key by key."""
+"""An atomic deletion removes the keys of queues from the indexes in bulk, with the same outcome as key by key."""
 
 import random
-from copy import deepcopy
 
 import pytest
 
@@ -11,16 +10,19 @@ from raftkv.common.protocol.queue_keys import (
     FAILED_ORDER,
     FAILURE_RECORDS,
     JOBS,
+    LIMITS,
     ORDER,
     PAUSE,
     PAUSED,
     PRIORITY,
     RESULT,
+    Limits,
     Order,
 )
 from raftkv.common.protocol.requests import RequestKind, request_operation
 from raftkv.common.protocol.versions import ORDER_VERSION, STATE_VERSION
 from raftkv.core.state import pauses
+from raftkv.core.state.coordination import queues
 from raftkv.core.state.etcd import writes
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.compiled import plain_only
@@ -37,6 +39,9 @@ RANGES = [
     (b"a/.jobs/05", b"r/.taken/.jobs/order/05"),
     (b"q/.jobs/", b"q/.jobs0"),
     (b"q/.taken/", b"q/.taken0"),
+    (b"q/.jobs/", b"q/.jobs/030"),
+    (b"q/.jobs/010", b"q/.jobs/070"),
+    (b"q/.failed/", b"q/.taken/.jobs/order/030"),
 ]
 
 
@@ -74,6 +79,9 @@ def filled(seed, version):
             machine.take(7, name=name)
         if draw.random() < 0.3:
             machine.write(name + PAUSE, PAUSED)
+        if draw.random() < 0.5:
+            machine.write(name + LIMITS, Limits(running=20).encode())
+    machine.do(Code.TAKE_JOB_BY_PREFIX, name=b"q", lease=7)
     return machine
 
 
@@ -82,7 +90,11 @@ def outcome(machine):
     jobs = machine.jobs
     seen = [digest_of(machine), jobs.taken_keys, jobs.taken_bytes, jobs.heap_bytes, jobs.large_bytes, {*jobs.paused}]
     seen += [machine.delays.count, machine.tickets.count, [*machine.schedules.names(lambda: None)]]
-    seen += [(name, deepcopy(jobs.queues[name]), jobs.free(name)) for name in sorted(jobs.queues.names())]
+    for name in sorted(jobs.queues.names()):
+        queue = jobs.queues[name]
+        seen += [name, queue.jobs, queue.failed, queue.delayed, {**queue.held}, queue.large_bytes, jobs.free(name)]
+        seen += [[*jobs.free_ids(name)], queue.order and sorted(queue.order.blocked), {*queue.times.running}]
+    seen += [[*jobs.ready_queues(b"", b"", machine.time_ms)]]
     for name in NAMES:
         for id in b"001", b"new":
             transact(machine, put(name + JOBS + id), put(name + ORDER + id, Order(b"1").encode()))
@@ -98,6 +110,7 @@ def test_outcome_is_that_of_deleting_key_by_key(monkeypatch, version, seed, boun
     one, other = filled(seed, version), filled(seed, version)
     response = transact(one, delete(*bounds))
     monkeypatch.setattr(writes, "_FEW_KEYS", 10**9)
+    monkeypatch.setattr(queues, "_MANY_ORPHANS", 10**9)
     assert transact(other, delete(*bounds)) == response
     assert outcome(one) == outcome(other)
 
@@ -113,14 +126,34 @@ def test_order_that_the_deleting_transaction_writes_again_is_treated_as_before(m
     assert machine.find(b"q" + ORDER + b"01") is None
 
 
+def cost_of_deleting(start, end, folder=JOBS, of_order=ORDER, queue_length=2000):
+    """The lines that run to delete 2,000 ordered jobs of queues with limits, or as many keys in other folders."""
+    machine = Workplace(STATE_VERSION)
+    for first in range(0, 2000, 50):
+        operations = []
+        for number in range(first, first + 50):
+            name, id = b"q/%d" % (number // queue_length), b"%04d" % number
+            operations += [put(name + folder + id), put(name + of_order + id, Order(b"%d" % (number % 100)).encode())]
+        transact(machine, *operations)
+    for number in range(2000 // queue_length if folder == JOBS else 0):
+        machine.write(b"q/%d" % number + LIMITS, Limits(running=4).encode())
+    machine.index.merge(6000)
+    return lines_run(lambda: transact(machine, delete(start, end)))
+
+
 @plain_only
 def test_ordered_jobs_cost_about_as_much_as_plain_keys():
-    def cost(folder, of_order):
-        machine = Workplace(STATE_VERSION)
-        for number in range(2000):
-            order = Order(b"%d" % (number % 100)).encode()
-            transact(machine, put(b"q%s%d" % (folder, number)), put(b"q%s%d" % (of_order, number), order))
-        machine.index.merge(4000)
-        return lines_run(lambda: transact(machine, delete(b"q/", b"q0")))
+    assert cost_of_deleting(b"q/", b"q0") < 2 * cost_of_deleting(b"q/", b"q0", b"/jobs/", b"/order/")
 
-    assert cost(JOBS, ORDER) < 2 * cost(b"/jobs/", b"/order/")
+
+@plain_only
+@pytest.mark.parametrize(
+    ("bounds", "queue_length", "gain"),
+    [((b"q/", b"q0"), 100, 15), ((b"q/", b"q0"), 5, 3), ((b"q/0/.jobs/", b"q/0/.jobs/1500"), 2000, 2)],
+    ids=["many queues", "short queues", "part of a queue"],
+)
+def test_deleting_in_bulk_is_much_faster_than_key_by_key(monkeypatch, bounds, queue_length, gain):
+    in_bulk = cost_of_deleting(*bounds, queue_length=queue_length)
+    monkeypatch.setattr(writes, "_FEW_KEYS", 10**9)
+    monkeypatch.setattr(queues, "_MANY_ORPHANS", 10**9)
+    assert gain * in_bulk < cost_of_deleting(*bounds, queue_length=queue_length)

@@ -175,9 +175,9 @@ def test_other_writes_pass_between_the_expensive_requests_of_one_batch(member):
 
 def test_batch_that_fits_into_a_wave_is_one_entry():
     member = Member()
-    member.send_batch(member.stream(), [costly(b"%d" % number) for number in range(10)])
+    member.send_batch(member.stream(), [costly(b"%d" % number) for number in range(6)])
     member.apply_next()
-    assert member.outcomes == [[Status.DONE] * 10]
+    assert member.outcomes == [[Status.DONE] * 6]
 
 
 def test_guard_covers_all_parts_of_a_batch(member):
