@@ -49,6 +49,22 @@ def test_comparison_of_a_range_concerns_all_its_keys(machine):
     assert transact(machine, [has_value(b"a", b"1", range_end=b"c")]).succeeded
 
 
+@pytest.mark.parametrize("leases", [(0, 0, 0), (0, 5, 0), (5, 5, 5), (5, 6, 5)])
+@pytest.mark.parametrize("result", ["EQUAL", "NOT_EQUAL", "LESS", "GREATER"])
+@pytest.mark.parametrize("given", [0, 5])
+def test_leases_of_a_range_compare_like_those_of_its_keys(machine, leases, result, given):
+    machine.grant(5, 10)
+    machine.grant(6, 10)
+    keys = b"x1", b"x2", b"x3"
+    transact(machine, success=[put(key, b"", lease=lease) for key, lease in zip(keys, leases, strict=True)])
+
+    def holds(key, range_end=b""):
+        compare = rpc.Compare(key=key, range_end=range_end, target="LEASE", result=result, lease=given)
+        return transact(machine, [compare]).succeeded
+
+    assert holds(b"x", b"y") == all(map(holds, keys))
+
+
 def test_all_comparisons_have_to_hold(machine):
     assert transact(machine, [has_value(b"a", b"1"), has_value(b"b", b"2")]).succeeded
     assert not transact(machine, [has_value(b"a", b"1"), has_value(b"b", b"1")]).succeeded
