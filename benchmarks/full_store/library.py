@@ -142,6 +142,7 @@ _SMALL: Final[dict[str, Call]] = {
     "incr_existing": lambda shop: shop.client.incr_existing("shop/flags/b"),
     "incr_window": lambda shop: shop.client.incr_window("shop/window", 600),
     "expire": lambda shop: shop.client.expire("shop/seen", 600),
+    "set_many": lambda shop: shop.client.set_many({"shop/k": "1"}),
     "delete": lambda shop: shop.client.delete(shop.temporary_key()),
     "delete_async": lambda shop: shop.client.delete_async(shop.temporary_key()).result(),
     "delete_prefix: one key": lambda shop: shop.client.delete_prefix(shop.temporary_key()),

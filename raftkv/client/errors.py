@@ -5,7 +5,9 @@ reached the log: it may have been applied, may be applied later, or may never be
 sent, and the client could not find out its result.
 """
 
+from collections.abc import Mapping
 from enum import Enum
+from types import MappingProxyType
 from typing import Any, Final
 
 NOT_READ: Final = "nothing was read"
@@ -15,6 +17,10 @@ NOT_DONE: Final = "nothing was done"
 class Error(Exception):
     """A call that failed. `str(error)` is one line. For a write, it says whether the write may have been applied."""
 
+    refused: Mapping[Any, NotApplied] = MappingProxyType({})
+    """After `set_many` or a view's `update`: the keys that were certainly not stored, each with its own error."""
+    unknown: Mapping[Any, OutcomeUnknown] = MappingProxyType({})
+    """After `set_many` or a view's `update`: the keys that may have been stored, each with its own error."""
     _default_code = "UNKNOWN"
     _has_timed_out = False
     """Whether the call was retried until its deadline. If so, `code` only says how the last attempt failed."""
@@ -130,6 +136,14 @@ def partly_done(error: Error, consequence: str) -> Error:
     unknown = OutcomeUnknown._because(error._reason, consequence, error.code)
     unknown._has_timed_out = error._has_timed_out
     return unknown
+
+
+def restated(error: Error, kind: type[Error], consequence: str) -> Error:
+    """Return an error with the reason and the code of `error`, but with another class and consequence."""
+    new = kind._because(error._reason, consequence, error.code)
+    new._has_timed_out = error._has_timed_out
+    new._kind = error._kind
+    return new
 
 
 def not_done(kind: type[NotApplied], reason: str, code: str) -> Error:

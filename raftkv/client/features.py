@@ -32,6 +32,7 @@ FEATURES: Final = [
     "raftkv.client.keys.codecs",
     "raftkv.client.keys.entries",
     "raftkv.client.keys.many_keys",
+    "raftkv.client.keys.many_writes",
     "raftkv.client.keys.scan",
     "raftkv.client.keys.space",
     "raftkv.client.keys.transactions",

@@ -5,6 +5,7 @@ __lazy_modules__ = ["raftkv.common.protocol.requests", "raftkv.wire.etcd.rpc_pb2
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
+from raftkv.client.pipeline.bulk import BulkCall, Write
 from raftkv.client.pipeline.calls import CALL, KEYS, PendingCall, keys_of
 from raftkv.common.protocol.key_ranges import prefix_bounds
 from raftkv.common.protocol.operations import OPERATIONS, Code, codes_where
@@ -25,27 +26,40 @@ class Footprint(NamedTuple):
 _NO_KEYS: Final = Footprint()
 _ALL_KEYS: Final = Footprint(ranges=[(b"", None)])
 _OF_KEY: Final = codes_where(lambda row: row.signature._fields[:1] == ("key",))
+_OF_ONLY_KEY: Final = frozenset(_OF_KEY) - {Code.COUNT_IN_WINDOW}
 _OF_PREFIX: Final = codes_where(lambda row: row.signature._fields[:1] == ("prefix",))
 _OF_NAME: Final = codes_where(lambda row: row.signature._fields[:1] == ("name",))
 """The operations of locks and queues, whose keys begin with `<name>/`."""
 _ACQUISITIONS: Final = codes_where(lambda row: {"lease", "ttl", "process"} <= {*row.signature._fields})
 """The operations of `acquire` and `take`. These calls may wait for any time, so nothing is ordered after them."""
+_MAX_INDEXED_KEYS: Final = 10_000
+"""A larger bulk write counts as the range from its lowest to its highest key, since indexing them would take long."""
 
 
 def written_by(call: PendingCall) -> Footprint:
     """Return the keys that a write may change. Keys that a quota evicts to make space for it do not count."""
-    code = call.code
+    return _written_by_all(call.writes) if type(call) is BulkCall else _written_by(call.code, call.key, call.value)
+
+
+def _written_by_all(writes: Sequence[Write]) -> Footprint:
+    if not {write[0] for write in writes}.issubset(_OF_ONLY_KEY):
+        return _ALL_KEYS
+    keys = [write[1] for write in writes]
+    return Footprint(keys) if len(keys) <= _MAX_INDEXED_KEYS else Footprint(ranges=[(min(keys), max(keys) + b"\0")])
+
+
+def _written_by(code: int, key: bytes, value: bytes) -> Footprint:
     if code == Code.COUNT_IN_WINDOW:
-        return Footprint([call.key, call.key + b"#count/"])
+        return Footprint([key, key + b"#count/"])
     if code in _OF_KEY:
-        return Footprint([call.key])
+        return Footprint([key])
     if code == Code.REQUEST:
-        return _written_by_request(call.key[0], call.value)
+        return _written_by_request(key[0], value)
     if code in _ACQUISITIONS or not OPERATIONS[code].signature._fields:
         return _NO_KEYS
     if code in _OF_NAME:
-        return Footprint([call.key + b"/"])
-    return _below(call.key) if code in _OF_PREFIX else _ALL_KEYS
+        return Footprint([key + b"/"])
+    return _below(key) if code in _OF_PREFIX else _ALL_KEYS
 
 
 def read_by(call: PendingCall) -> Footprint:

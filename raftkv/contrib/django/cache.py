@@ -16,7 +16,7 @@ sessions in the database.
 import math
 import pickle
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import wraps
 from itertools import batched
 from typing import Any, Final, NamedTuple, cast
@@ -24,7 +24,7 @@ from typing import Any, Final, NamedTuple, cast
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
 from raftkv import Client, Error, Exists, NotApplied, Put
-from raftkv.client.internal import all_done
+from raftkv.client.internal import delete_keys
 from raftkv.contrib.common import LOG, SharedClient, fitting, is_outage, storable, warn_once
 from raftkv.contrib.django.cache_quota import keep_quota, prefix_of
 from raftkv.contrib.django.cache_space import admit
@@ -140,7 +140,7 @@ class Cache(BaseCache):
             else:
                 client.set(entry.name, entry.data, ttl)
         except NotApplied as error:
-            self._drop_refused(key, version, error)
+            self._drop_refused([(entry, error)])
 
     def get_or_set(self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
         if (value := self.get(key, self._missing_key, version)) is not self._missing_key:
@@ -151,9 +151,12 @@ class Cache(BaseCache):
 
     @_in_outage()
     def _add_if_it_fits(self, key: Any, value: Any, timeout: Any, version: int | None) -> None:
+        if (ttl := self.get_backend_timeout(timeout)) == 0:
+            return
+        entry = self._entry(key, value, version)
         try:
-            if not self._without_space([self._entry(key, value, version)]):
-                self.add(key, value, timeout, version)
+            if not self._without_space([entry]):
+                self._client.set_if_absent(entry.name, entry.data, ttl)
         except NotApplied as error:
             if error.code not in _TOO_LARGE:
                 raise
@@ -163,14 +166,14 @@ class Cache(BaseCache):
         is_essential = _is_counter(value) or _SESSION.match(str(key)) is not None
         return _Entry(key, self._key(key, version), _pickled(value), is_essential)
 
-    def _without_space(self, entries: Iterable[_Entry]) -> list[Any]:
-        """Return the keys of the entries that would take the last quarter of the store, and may not."""
+    def _without_space(self, entries: Iterable[_Entry]) -> list[_Entry]:
+        """Return the entries that would take the last quarter of the store, and may not."""
         if not (optional := [entry for entry in entries if not entry.is_essential]):
             return []
         admitted = admit(self._client, self._prefix, [len(entry.name) + len(entry.data) for entry in optional])
         if not all(admitted):
             warn_once(f"the store is three quarters full, so the cache {self._prefix} skips entries: set its MAX_BYTES")
-        return [entry.key for entry, is_admitted in zip(optional, admitted, strict=True) if not is_admitted]
+        return [entry for entry, is_admitted in zip(optional, admitted, strict=True) if not is_admitted]
 
     @_in_outage()
     def set_if_exists(
@@ -187,13 +190,21 @@ class Cache(BaseCache):
         name = self._key(key, version)
         return self._client.transaction(Exists(name), Put(name, _pickled(value), ttl=ttl)).succeeded
 
-    def _drop_refused(self, key: Any, version: int | None, error: NotApplied) -> None:
-        """If the value was refused because it does not fit, delete the old one, which is outdated. Raise any other
-        error, and any error for a session."""
-        if error.code not in _TOO_LARGE or _SESSION.match(str(key)):
-            raise error
-        LOG.warning("raftkv: a value is not cached: %s", error)
-        self.delete(key, version)
+    def _drop_refused(self, failures: Iterable[tuple[_Entry, Error]]) -> None:
+        """Where a value was refused because it does not fit, delete the old one, which is outdated. Then raise any
+        other error, and any error for a session."""
+        outdated = []
+        others = []
+        for entry, error in failures:
+            if isinstance(error, NotApplied) and error.code in _TOO_LARGE and not _SESSION.match(str(entry.key)):
+                LOG.warning("raftkv: a value is not cached: %s", error)
+                outdated.append(entry.name)
+            else:
+                others.append(error)
+        if outdated:
+            delete_keys(self._client, outdated)
+        if others:
+            raise others[0]
 
     @_in_outage()
     def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
@@ -246,25 +257,27 @@ class Cache(BaseCache):
             self.delete_many(data, version)
             return []
         entries = [self._entry(key, value, version) for key, value in data.items()]
-        refused = []
-        for some in batched(entries, _STEP_KEYS):
-            refused += (skipped := self._without_space(some))
-            self.delete_many(skipped, version)
-            stored = [each for each in some if each.key not in skipped]
-            writes = all_done(self._client.set_async(each.name, each.data, ttl=ttl) for each in stored)
-            for key, write in zip([each.key for each in stored], writes, strict=True):
-                try:
-                    write.result()
-                except NotApplied as error:
-                    self._drop_refused(key, version, error)
-                    refused.append(key)
-        return refused
+        return [entry.key for some in batched(entries, _STEP_KEYS) for entry in self._set_entries(some, ttl)]
+
+    def _set_entries(self, entries: Sequence[_Entry], ttl: float | None) -> list[_Entry]:
+        """Store the entries, and return those that do not fit."""
+        client = self._client
+        missing = {entry.name for entry in self._without_space(entries)}
+        if missing:
+            delete_keys(client, missing)
+        try:
+            client.set_many({entry.name: entry.data for entry in entries if entry.name not in missing}, ttl)
+        except Error as error:
+            if not (errors := {**error.refused, **error.unknown}):  # the timeout is invalid
+                raise
+            self._drop_refused([(entry, errors[entry.name]) for entry in entries if entry.name in errors])
+            missing.update(errors)
+        return [entry for entry in entries if entry.name in missing]
 
     @_in_outage()
     def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
         for some in batched(keys, _STEP_KEYS):
-            for write in all_done(self._client.delete_async(self._key(key, version)) for key in some):
-                write.result()
+            delete_keys(self._client, [self._key(key, version) for key in some])
 
     @_in_outage()
     def clear(self) -> None:

@@ -116,6 +116,16 @@ def test_get_or_set_returns_a_value_that_is_too_large(cache):
     assert (cache.get_or_set("key", "first"), cache.get_or_set("key", "second")) == ("first", "first")
 
 
+def test_get_or_set_pickles_its_value_once(cache):
+    class Counted:
+        def __reduce__(self):
+            calls.append(self)
+            return str, ("value",)
+
+    calls = []
+    assert (cache.get_or_set("key", Counted()), len(calls)) == ("value", 1)
+
+
 def test_max_bytes_is_an_error_on_the_prefix_of_sessions_or_without_a_unit(url, prefix, client):
     plain = {"BACKEND": "raftkv.contrib.django.Cache", "LOCATION": url, "KEY_PREFIX": prefix}
     both = {"default": plain, "pages": {**plain, "OPTIONS": {"MAX_BYTES": 1 << 20}}}
@@ -349,6 +359,9 @@ def test_refused_set_drops_the_old_value_unless_that_is_the_only_copy_of_a_sessi
     with pytest.raises(Error, match="not applied"):
         cache.set(only, bytes(size))
     assert cache.get_many([copy, only, "a", "b"]) == {only: "old", "b": "new"}
+    with pytest.raises(Error, match="not applied"):
+        cache.set_many({only: bytes(size), "b": bytes(size)})
+    assert cache.get_many([only, "b"]) == {only: "old"}
 
 
 def test_wrong_login_in_upper_case_is_not_dropped(addresses):

@@ -1,0 +1,211 @@
+"""A bulk write keeps its place in the client's order, and has one outcome for each key whatever happens to it."""
+
+import asyncio
+import pickle
+import random
+import threading
+from contextlib import suppress
+from dataclasses import replace
+
+import grpc
+import pytest
+
+from raftkv import AsyncClient, Client, NotApplied, OutcomeUnknown, WrongType, WrongValue
+from raftkv.client.pipeline import session
+from raftkv.client.pipeline.bulk import BulkCall
+from raftkv.client.pipeline.calls import PENDING
+from raftkv.client.pipeline.session import MAX_BYTES, MAX_CALLS, ClientSession
+from raftkv.common.protocol.operations import Code
+from raftkv.wire.raft_pb2 import ClientRequest
+from tests.modules.client.pipeline.together import LONG
+from tests.support.fake_cluster import FakeCluster, doubtful, hang, lose_reply, lose_request, refuse, respond, wait_for
+from tests.support.interrupts import Interrupted, at_line, interrupt
+from tests.support.state_driver import SETTINGS, Driver
+
+ITEMS = {f"key/{number:04}": "bulk" for number in range(2200)}
+LAST = max(ITEMS)
+
+
+@pytest.fixture
+def cluster():
+    settings = replace(SETTINGS, max_unanswered=1000, max_history_changes=1000, max_history_bytes=1 << 20)
+    with FakeCluster(driver=Driver(settings)) as cluster:
+        yield cluster
+
+
+def sent_keys(cluster):
+    return [operation.key.decode() for each in cluster.arrived for operation in each.batch.operations]
+
+
+async def until(condition):
+    async with asyncio.timeout(LONG):
+        while not condition():
+            await asyncio.sleep(0.001)
+
+
+def test_keys_share_full_requests_and_do_not_count_as_waiting_calls(cluster, client, monkeypatch):
+    monkeypatch.setattr(session, "MAX_WAITING", 10)
+    client.set("connected", "")
+    cluster.arrived.clear()
+    client.set_many(ITEMS)
+    assert sent_keys(cluster) == [*ITEMS]
+    assert [len(each.batch.operations) for each in cluster.arrived] == [500, 500, 500, 500, 200]
+
+
+def test_key_that_is_given_twice_gets_its_last_value(client):
+    client.set_many(iter([("a", "1"), ["b", b"2"], (b"a", "3")]))
+    client.set_many({})
+    assert client.get_many(["a", "b"]) == [b"3", b"2"]
+
+
+@pytest.mark.parametrize("items", ["ab", None, ["ab"], [("a", "1", "2")], {"a": "1", "b": 2}, {"a": "1", 2: "b"}])
+def test_wrong_argument_stores_nothing(client, items):
+    with pytest.raises(WrongType):
+        client.set_many(items)
+    with pytest.raises(WrongValue):
+        client.set_many({"a": "1"}, ttl=0)
+    assert client.keys() == []
+
+
+@pytest.mark.parametrize("ttl", [None, 60])
+@pytest.mark.parametrize("indexed_keys", [10, 10_000])
+async def test_it_keeps_its_place_and_later_reads_see_it(cluster, monkeypatch, ttl, indexed_keys):
+    monkeypatch.setattr("raftkv.client.pipeline.footprints._MAX_INDEXED_KEYS", indexed_keys)
+    async with AsyncClient(cluster.addresses, LONG) as client:
+        calls = client.set(LAST, "before"), client.set_many(ITEMS, ttl), client.get(LAST), client.keys("key/")
+        _, _, value, keys = await asyncio.gather(*calls)
+        assert (value, len(keys)) == (b"bulk", len(ITEMS))
+        await asyncio.gather(client.set_many(ITEMS, ttl), client.set(LAST, "after"))
+        assert await client.get(LAST) == b"after"
+
+
+async def test_read_of_another_key_does_not_wait(cluster):
+    async with AsyncClient(cluster.addresses, LONG) as client:
+        await client.set("connected", "")
+        calls = cluster.leader.calls
+        cluster.next_calls(wait_for(is_written := threading.Event()))
+        write = asyncio.create_task(client.set_many({"a": "", "c": ""}))
+        await until(lambda: cluster.leader.calls > calls)
+        assert await client.get("b") is None
+        assert not write.done()
+        is_written.set()
+        await write
+
+
+@pytest.mark.parametrize("fault", [lose_reply, lose_request, doubtful, refuse(grpc.StatusCode.FAILED_PRECONDITION)])
+def test_each_key_is_written_once_after_a_failed_request(cluster, client, fault):
+    client.set("connected", "")
+    revision = cluster.machine.revision
+    cluster.next_calls(respond, fault)
+    client.set_many(ITEMS)
+    assert (cluster.machine.revision - revision, len(client.keys("key/"))) == (len(ITEMS), len(ITEMS))
+
+
+def test_it_adapts_to_a_lower_limit_on_operations(cluster, client):
+    cluster.max_operations = 200
+    client.set_many(ITEMS)
+    assert len(client.keys("key/")) == len(ITEMS)
+
+
+def test_error_names_the_refused_keys_and_close_does_not_report_them_again(cluster):
+    long, huge = b"k" * 2000, bytes(9 << 20)
+    with Client(cluster.addresses, LONG) as client:
+        with pytest.raises(OutcomeUnknown, match="stored: 2, not stored: 3, unknown: 0") as caught:
+            client.set_many({"a": "1", long: "2", "": "3", "huge": huge, "b": "4"})
+        error = pickle.loads(pickle.dumps(caught.value))
+        assert ([*error.refused], error.unknown, error.code) == ([long, "", "huge"], {}, "INVALID_ARGUMENT")
+        assert "must not be empty" in str(error.refused[""])
+        assert client.keys() == [b"a", b"b"]
+        with pytest.raises(WrongValue, match="no key was stored") as caught:
+            client.set_many({long: ""})
+        assert [*caught.value.refused] == [long]
+    with pytest.raises(NotApplied, match="closed") as caught:
+        client.set_many({"late": ""})
+    assert [*caught.value.refused] == ["late"]
+
+
+async def test_error_tells_keys_without_a_response_from_those_that_were_not_sent(cluster):
+    client = AsyncClient(cluster.addresses, LONG)
+    await client.set("connected", "")
+    cluster.arrived.clear()
+    cluster.next_calls(respond, *[hang] * 50)
+    write = asyncio.create_task(client.set_many(ITEMS))
+    await until(lambda: len(cluster.arrived) >= 3)
+    await client.close()
+    with pytest.raises(OutcomeUnknown) as caught:
+        await write
+    assert ([*caught.value.unknown], [*caught.value.refused]) == ([*ITEMS][500:1500], [*ITEMS][1500:])
+
+
+def test_outage_ends_it_at_the_timeout(cluster):
+    cluster.elect(0)
+    with Client(cluster.addresses, 0.2) as client, pytest.raises(NotApplied, match="no key was stored") as caught:
+        client.set_many(ITEMS)
+    assert [*caught.value.refused] == [*ITEMS]
+
+
+def test_timeout_begins_again_with_each_response(cluster):
+    now, own = 0.0, ClientSession(10, lambda: now)
+    own.connect("leader")
+    own.submit(call := BulkCall([(Code.SET, b"k", b"", b"")] * 40 * MAX_CALLS, 10, MAX_BYTES))
+    while call.outcome is PENDING:
+        for request in own.next_requests(now):
+            now += 0.5
+            own.receive(cluster.carry_out(cluster.leader, ClientRequest.FromString(request)), now)
+        assert own.late_calls(now) == []
+    assert now > 20
+    assert not any(call.outcomes(None))
+
+
+async def test_cancelled_write_sends_no_more_and_holds_up_nothing(cluster):
+    async with AsyncClient(cluster.addresses, LONG) as client:
+        await client.set("connected", "")
+        cluster.arrived.clear()
+        calls = cluster.leader.calls
+        cluster.next_calls(wait_for(is_written := threading.Event()))
+        write = asyncio.create_task(client.set_many(ITEMS))
+        await until(lambda: cluster.leader.calls > calls)
+        write.cancel()
+        await asyncio.wait([write])
+        is_written.set()
+        await client.set("later", "")
+        assert await client.get(LAST) is None
+        assert sent_keys(cluster)[-1] == "later"
+        assert not client._driver.unfinished_calls()
+
+
+def test_interrupted_write_never_overtakes_a_later_one(cluster, client):
+    cluster.max_operations = 3
+    rng, keys = random.Random(1), [*"abcdefgh"]
+    client.set_many(dict.fromkeys(keys, ""))
+    for _ in range(40):
+        line = rng.randint(1, 1500)
+        with suppress(Interrupted), at_line(line, interrupt):
+            client.set_many(dict.fromkeys(keys, "interrupted"))
+        client.set_many(dict.fromkeys(keys, str(line)))
+        assert {*map(client.get, keys)} == {b"%d" % line}
+        assert not client._driver.unfinished_calls(), f"line {line}"
+
+
+def test_write_survives_the_interruption_of_an_io_step_at_any_line(cluster):
+    """Another thread's step may be interrupted, and the bulk write then goes on."""
+
+    def exchange(own):
+        for request in own.next_requests(0):
+            own.receive(cluster.carry_out(cluster.leader, ClientRequest.FromString(request)), 0)
+
+    for line in range(1, 700):
+        own = ClientSession(10, lambda: 0)
+        own._max_calls = 2
+        own.connect("leader")
+        own.submit(call := BulkCall([(Code.SET_IF_ABSENT, b"%d" % line, b"1", b"")] * 5, 10, MAX_BYTES))
+        try:
+            with at_line(line, interrupt):
+                while call.outcome is PENDING:
+                    exchange(own)
+        except Interrupted:
+            own.repair([])
+            own.connect("leader")
+        for _ in range(10):
+            exchange(own)
+        assert (call.outcomes(None), own.is_idle()) == ([True, *[False] * 4], True), f"line {line}"
