@@ -85,7 +85,7 @@ def decoded(content: bytes) -> str:
 
 def has_foreign_bytes(line: str) -> bool:
     """Whether the line has bytes that are not UTF-8: it may be text in a legacy encoding."""
-    return re.search("[\udc80-\udcff]", line) is not None
+    return not line.isascii() and re.search("[\udc80-\udcff]", line) is not None
 
 
 class _LineByLine(BufferedIOBase):

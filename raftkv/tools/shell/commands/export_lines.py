@@ -109,11 +109,11 @@ def _key_of(fields: Any) -> ExportedKey:
 
 
 def _bytes_in(fields: dict[str, Any], name: str) -> bytes:
-    match fields.get(name), fields.get(name + _BASE64):
-        case str(text), None:
-            return to_bytes(text)
-        case None, str(text):
-            return b64decode(text, validate=True)
+    text, encoded = fields.get(name), fields.get(name + _BASE64)
+    if encoded is None and isinstance(text, str):
+        return to_bytes(text)
+    if text is None and isinstance(encoded, str):
+        return b64decode(encoded, validate=True)
     raise ValueError(f"expected a string in either {name} or {name}{_BASE64}")
 
 

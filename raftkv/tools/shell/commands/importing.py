@@ -8,23 +8,25 @@ because they are valid only if written after what they describe.
 
 import json
 import math
+import re
 import time
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from itertools import batched
+from itertools import chain
 from typing import Any, Final, NamedTuple
 
 from raftkv.client.arguments import as_bytes, checked_ttl
 from raftkv.client.client import Client
 from raftkv.client.coordination.queues.queue import job_put
 from raftkv.client.errors import Error, NotApplied, OutcomeUnknown
-from raftkv.client.internal import all_done, call_leader, read_from_leader, run_on_store
+from raftkv.client.internal import call_leader, read_from_leader, run_on_store
+from raftkv.client.keys.many_writes import set_write
 from raftkv.client.keys.transactions import Absent, Delete, Put
 from raftkv.client.store import RemoteStore
 from raftkv.common.protocol import signatures as ops
 from raftkv.common.protocol.celery_jobs import chord_counter_of
-from raftkv.common.protocol.checks import MAX_OPERATIONS, MAX_REQUEST_BYTES
+from raftkv.common.protocol.checks import MAX_REQUEST_BYTES
 from raftkv.common.protocol.lock_keys import SCHEDULE_RECORD
 from raftkv.common.protocol.operations import MAX_TTL_S, encode_arguments
 from raftkv.common.protocol.queue_keys import (
@@ -55,8 +57,12 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.raft_pb2 import StatusReply, StatusRequest
 
 BATCH_BYTES: Final = 512 << 10
+_BATCH_KEYS: Final = 10_000
+_ORDERED_BATCH_KEYS: Final = 500
 _AMPLE_BYTES: Final = 8 * BATCH_BYTES
 """Enough free space for a batch, and for what other programs write at the same time."""
+_SPECIAL: Final = re.compile(rb"/\.|chord-unlock-")
+"""Occurs in each key of a queue, a schedule or a chord. It spares the other keys the slower checks."""
 _PRIORITIES: Final = {b"%d" % number: number for number in range(-MAX_PRIORITY, MAX_PRIORITY + 1) if number}
 
 
@@ -103,6 +109,7 @@ class Import:
 
     def run(self, keys: dict[bytes, ExportedKey]) -> str:
         """Write the keys, and return a summary. This changes `keys`. Raises Error, which says how far it got."""
+        plain = {key: keys.pop(key) for key in [*keys] if not _SPECIAL.search(key)}
         self._set_aside_started(keys)
         jobs = _extract_jobs(keys)
         pauses = [keys.pop(key) for key in [*keys] if key == split_key(key)[0] + PAUSE and keys[key].value == PAUSED]
@@ -119,7 +126,7 @@ class Import:
             self._write_pause(pause)
         for each in limits:
             self._write_limits(each)
-        self._write_keys(keys.values())
+        self._write_keys(chain(plain.values(), keys.values()))
         for counter, count in counters:
             self._write_chord_counter(counter, count)
         self._write_keys(sorted(failed.values(), key=lambda job: job.created), keeps_order=True)
@@ -156,52 +163,34 @@ class Import:
             keys.update((each.key, each) for each in moved)
 
     def _write_keys(self, keys: Iterable[ExportedKey], keeps_order: bool = False) -> None:
-        """With `keeps_order`, each key gets a revision of its own."""
-        for batch in self._batches_in_order(keys) if keeps_order else _batches(keys):
-            puts = [Put(each.key, each.value, ttl=ttl) for each in batch if (ttl := _seconds_left(each)) != 0]
-            self._expired += len(batch) - len(puts)
-            if self._only_missing or keeps_order:
-                self._write_each(puts)
-            elif puts:
-                self._overwrite(puts)
+        for batch in self._batches_in_order(keys) if keeps_order else _batches(keys, _BATCH_KEYS):
+            self._write_batch(batch)
             self._show_progress()
 
     def _batches_in_order[Item: (ExportedKey, _Job)](self, items: Iterable[Item]) -> Iterator[list[Item]]:
         """Like `_batches`, but yield single items where space is short. A store that refuses one write of a batch may
         still accept a later, smaller one, which would then come first."""
-        for batch in _batches(items):
+        for batch in _batches(items, _ORDERED_BATCH_KEYS):
             if len(batch) == 1 or _free_bytes(self._client, [item.key for item in batch]) >= _AMPLE_BYTES:
                 yield batch
             else:
                 yield from ([item] for item in batch)
 
-    def _overwrite(self, puts: list[Put]) -> None:
-        batches = deque([puts])
-        while batches:
-            batch = batches.popleft()
-            try:
-                if len(batch) > 1:
-                    self._client.transaction(then=batch)
-                else:
-                    _write_together(self._client, batch)
-            except Error as error:
-                if _is_too_large(error) and (half := len(batch) // 2):
-                    batches.extendleft([batch[half:], batch[:half]])  # the cluster's limits may be below the defaults
-                    continue
-                raise self._failure([(error, batch[0])]) from None
-            self._written += len(batch)
-
-    def _write_each(self, puts: list[Put]) -> None:
-        """Send a separate write for each key. Unlike a transaction, it still reports its result if it is retried."""
-        client = self._client
-        write = client.set_if_absent_async if self._only_missing else client.set_async
+    def _write_batch(self, batch: list[ExportedKey]) -> None:
+        """Write the keys that have not expired, each at a revision of its own."""
+        keys = [(each, ttl) for each in batch if (ttl := _seconds_left(each)) != 0]
+        self._expired += len(batch) - len(keys)
+        writes = [set_write(each.key, each.value, ttl, self._only_missing) for each, ttl in keys]
         failures = []
-        for put, future in [(put, write(put.key, put.value, put.ttl)) for put in puts]:
+        for (each, ttl), outcome in zip(keys, run_on_store(self._client, RemoteStore.write_all, writes), strict=True):
+            if not isinstance(outcome, Error):
+                self._count(1, outcome is not False)
+                continue
+            put = Put(each.key, each.value, ttl=ttl)
             try:
-                if _is_too_large(future.exception()):
-                    self._count(1, _write_large(client, [put], self._only_missing))
-                else:
-                    self._count(1, future.result() is not False)
+                if not _is_too_large(outcome):
+                    raise outcome
+                self._count(1, _write_large(self._client, [put], self._only_missing))
             except Error as error:
                 failures.append((error, put))
         if failures:
@@ -233,10 +222,10 @@ class Import:
             return
         try:
             existing = self._client.entry(counter.key)
-            writes = range(existing.version if existing else 0, parts)
-            for some in batched(writes, MAX_OPERATIONS):
-                for future in all_done(self._client.set_async(counter.key, counter.value, ttl) for _ in some):
-                    future.result()
+            writes = [set_write(counter.key, counter.value, ttl)] * (parts - (existing.version if existing else 0))
+            for outcome in run_on_store(self._client, RemoteStore.write_all, writes):
+                if isinstance(outcome, Error):
+                    raise outcome
         except Error as error:
             raise self._failure([(error, Put(counter.key, counter.value))]) from None
         self._count(1, bool(writes) or not self._only_missing)
@@ -247,7 +236,7 @@ class Import:
         self._expired += sum(1 + bool(job.delay) + bool(job.priority) + bool(job.order) for job in batch)
         self._expired -= sum(len(job.puts) for job in jobs)
         failures = []
-        outcomes = run_on_store(self._client, _put_jobs, [job.operation for job in jobs])
+        outcomes = run_on_store(self._client, RemoteStore.write_all, [encode_arguments(job.operation) for job in jobs])
         for job, outcome in zip(jobs, outcomes, strict=True):
             try:
                 self._count(len(job.puts), self._finish_job(job.puts, outcome))
@@ -305,17 +294,19 @@ class Import:
         advice = "the import may be repeated"
         is_huge = error.code == "RESOURCE_EXHAUSTED" and len(put.value) > MAX_REQUEST_BYTES
         if error.code == "INVALID_ARGUMENT" or is_huge:
-            advice = f"the next is {shown(to_text(as_bytes('key', put.key)))} (see MAX_REQUEST_BYTES)"
+            advice = f"{shown(to_text(as_bytes('key', put.key)))} is too large (see MAX_REQUEST_BYTES)"
         progress = f"{self._written} of {show_keys(self._total)} are imported"
         return kind(f"{progress}, and {advice}; then: {error}", error.code)
 
 
 def _seconds_left(exported: ExportedKey, margin_s: int = 0) -> int | None:
     """Return the time to live with which to write the key now: None if it has none, and 0 if it has expired."""
+    if exported.ttl is None and exported.deadline is None:
+        return None
     limits = [] if exported.ttl is None else [exported.ttl]
     if exported.deadline is not None:
         limits.append(math.ceil(exported.deadline - time.time()))
-    return min(max(min(limits) + margin_s, 0), MAX_TTL_S) if limits else None
+    return min(max(min(limits) + margin_s, 0), MAX_TTL_S)
 
 
 def _free_bytes(client: Client, keys: list[bytes]) -> float:
@@ -329,12 +320,12 @@ def _free_bytes(client: Client, keys: list[bytes]) -> float:
     return min([in_store, *(quota.max_bytes - quota.size for quota in quotas)])
 
 
-def _batches[Item: (ExportedKey, _Job)](items: Iterable[Item]) -> Iterator[list[Item]]:
+def _batches[Item: (ExportedKey, _Job)](items: Iterable[Item], max_count: int) -> Iterator[list[Item]]:
     batch: list[Item] = []
     size = 0
     for item in items:
         size += len(item.key) + len(item.value)
-        if batch and (len(batch) == MAX_OPERATIONS or size > BATCH_BYTES):
+        if batch and (len(batch) == max_count or size > BATCH_BYTES):
             yield batch
             batch = []
             size = len(item.key) + len(item.value)
@@ -418,18 +409,6 @@ def _put_of(job: _Job) -> _JobPut | None:
     if ordering_key := job.order.key if job.order else b"":
         puts.append(Put(name + ORDER + id, Order(ordering_key).encode()))
     return _JobPut(job_put(name, id, job.value, delay, job.priority, expires or 0, ordering_key), puts)
-
-
-async def _put_jobs(store: RemoteStore, jobs: list[tuple[Any, ...]]) -> list[bool | Error]:
-    """Send the operations at once and in order. Returns for each whether it has added its job, or else its error."""
-
-    async def put(job: tuple[Any, ...]) -> bool | Error:
-        try:
-            return bool(await store.apply(*encode_arguments(job)))
-        except Error as error:
-            return error
-
-    return await store.gather(map(put, jobs))
 
 
 def _failed_job_of(key: bytes) -> bytes:

@@ -303,3 +303,14 @@ def test_job_that_a_full_store_refuses_is_not_overtaken(tmp_path):
         assert run_main(main, *node.addresses, "IMPORT", stdin=jobs_with_a_large_one(".jobs")).status == 1
         with node.client() as client:
             assert drain(client.queue("q")) == ["z"]
+
+
+def test_no_job_is_imported_after_an_ordinary_key_was_refused(run, client):
+    values = {"q/.jobs/1": "1", "data/a": "", "data/large": "v" * 20_000, "data/b": ""}
+    lines = lines_of(*({"key": key, "value": value} for key, value in values.items()))
+    client.set_quota("data/", "8KiB")
+    try:
+        assert b"2 of 4 keys are imported" in run("IMPORT", stdin=lines).out
+    finally:
+        client.set_quota("data/", None)
+    assert client.keys() == [b"data/a", b"data/b"]
