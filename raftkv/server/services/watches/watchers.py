@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Final, Protocol
 
 from raftkv.core.state.etcd.ranges import NO_END
@@ -12,6 +13,8 @@ from raftkv.wire.etcd.rpc_pb2 import WatchResponse
 
 _MANY_CHANGES: Final = 500
 """Other threads may run before each piece with at least this many changes, since a revision may have a million."""
+_new_change: Final = partial(tuple.__new__, Change)
+"""Like `Change._make`, but runs no Python code."""
 
 
 class Sink(Protocol):
@@ -126,7 +129,10 @@ class WatcherIndex:
         for keys, records, previous in pieces:
             if len(keys) >= _MANY_CHANGES:
                 let_others_run()
-                if not self._may_watch(keys):
+                if (ranges := self._ranges_of_all(keys)) is not None:
+                    changes = [*map(_new_change, zip(keys, records, previous, strict=True))] if ranges else []
+                    for watched in ranges:
+                        divided.setdefault(watched, []).extend(changes)
                     continue
             for position, key in enumerate(keys):
                 if ranges := self._ranges_of(key):
@@ -135,16 +141,20 @@ class WatcherIndex:
                         divided.setdefault(watched, []).append(change)
         return [(list(self._groups[watched]), own) for watched, own in divided.items()]
 
-    def _may_watch(self, keys: Sequence[bytes]) -> bool:
-        """Return False if certainly none of the keys is watched. Only the lowest and the highest key are compared: bulk
-        work usually changes neighbouring keys."""
+    def _ranges_of_all(self, keys: Sequence[bytes]) -> list[Range] | None:
+        """Return the watched ranges that contain all keys, or None if a range may contain only some. Only the lowest
+        and the highest key are compared: bulk work usually changes neighbouring keys."""
         if len(self._groups) > len(keys):  # looking up each key is faster then
-            return True
+            return None
         lowest = min(keys)
         highest = max(keys)
-        return any(
-            start <= highest and (lowest <= start or lowest < end or end == NO_END) for start, end in self._groups
-        )
+        found = []
+        for start, end in self._groups:
+            if start <= lowest and (highest < end or end == NO_END):
+                found.append((start, end))
+            elif start <= highest and (lowest <= start or lowest < end or end == NO_END):
+                return None
+        return found
 
     def _ranges_of(self, key: bytes) -> list[Range]:
         found = [(key, b"")] if (key, b"") in self._groups else []

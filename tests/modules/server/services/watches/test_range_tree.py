@@ -1,5 +1,6 @@
 """The watches of ranges that are no prefixes."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -32,3 +33,15 @@ def test_change_costs_about_the_same_beside_many_ranges():
         return lines_run(lambda: index.divide([piece]))
 
     assert cost(2000) <= 4 * cost(100)
+
+
+@pytest.mark.parametrize("start", [b"\0", b"k", b"k100", b"k101", b"k699", b"l"])
+@pytest.mark.parametrize("end", [b"", b"\0", b"k100", b"k699", b"k699\0", b"l"])
+def test_large_piece_is_divided_like_its_single_changes(start, end):
+    index = WatcherIndex()
+    for bounds in (start, end), (b"a", b"z"), (b"b", b"c"):
+        index.add(KeyWatcher(None, 0, *bounds, 0))
+    keys = [b"k%d" % number for number in range(100, 700)]
+    whole = index.divide([(keys, keys, keys)])
+    single = index.divide([([key], [key], [key]) for key in keys])
+    assert {watcher: own for [watcher], own in whole} == {watcher: own for [watcher], own in single}
