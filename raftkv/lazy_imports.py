@@ -1,4 +1,4 @@
-"""Keeps the package's own imports as they are written, in a process with `PYTHON_LAZY_IMPORTS=all`.
+"""Keeps the package's own imports eager in a process with `PYTHON_LAZY_IMPORTS=all`.
 
 That setting would defer every import until its name is used. But some imports are needed for their effect, as between
 generated protobuf modules. Others have to happen before gevent or freezegun patches a module, before a signal handler

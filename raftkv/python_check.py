@@ -1,7 +1,7 @@
-"""Ends a program on a Python that is too old, with a command that installs a newer one. Programs import it first.
+"""Exits if Python is too old, and prints a command that installs a newer one. Entry points import this module first.
 
-pip checks the version of an installed package, but not that of a clone. Python 3.6 has to get as far as this check, so
-this file and __init__.py keep to its syntax.
+pip checks Python's version for an installed package, but nothing does for a git clone. This file and __init__.py use
+only the syntax of Python 3.6, so that it can run the check.
 """
 
 __lazy_modules__ = ["contextlib", "shlex", "shutil", "subprocess"]
@@ -41,7 +41,7 @@ def _advice(version: str) -> str:
     if os.name == "nt":
         return f"use `py -{version}`, which this installs: winget install Python.Python.{version}"
     root = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
-    if os.path.basename(root).startswith("pip-req-build-"):  # pip has unpacked an archive there, and deletes it
+    if os.path.basename(root).startswith("pip-req-build-"):  # pip's temporary copy of an archive, which it will delete
         return f"repeat this after: {_venv_command(version)} ~/.venv-{version} && . ~/.venv-{version}/bin/activate"
     clone = shlex.quote(root)
     if os.path.isdir(f"{root}/.venv/lib/python{version}"):

@@ -1,8 +1,9 @@
 """Writes a backup of a running cluster to a file.
 
-The client writes the leader's data (raftkv/server/api/native/backup.py) to `<path>.part`, and checks on the way that it
-can be restored. Only when all data is checked and synced does it rename the file to `<path>`. So a file with this name
-is always complete, even if the client or its machine has crashed. The next backup overwrites a remaining `.part`.
+The client writes the leader's data (raftkv/server/api/native/backup.py) to `<path>.part`, and checks while it downloads
+that it can be restored. Only when all data is checked and synced does it rename the file to `<path>`. So a file with
+this name is always complete, even if the client or its machine has crashed. The next backup overwrites a remaining
+`.part`.
 
 A compressed backup is compressed as it arrives, so its plain form is never on the disk.
 """
@@ -65,11 +66,12 @@ def make_backup(
 ) -> BackupInfo:
     """Ask the leader for a backup, and write it to `path`, which is a directory or does not exist yet. With `compress`,
     the file's name gets the suffix .zst unless it has it. Raises NotApplied, or OutcomeUnknown if the file is complete,
-    but its name may not be durable."""
+    but the rename may not be durable.
+    """
     if not isinstance(path, str | os.PathLike):
         raise WrongType(f"path must be str or a path, not {type(path).__name__}")
     cluster.check(NOT_DONE)
-    if not os.fspath(path):  # as from a script's unset variable
+    if not os.fspath(path):  # for example from an unset variable in a script
         raise WrongValue(f"the path is empty: name a new file or a directory; {NOT_DONE}")
     if problem := path_problem(os.fspath(path)):
         raise WrongValue(f"{problem}; {NOT_DONE}")
@@ -244,7 +246,7 @@ class _Writer:
         self.file = file
 
     def begin(self, size: int) -> None:
-        """Take note of the size of all data."""
+        """Called with the total size before the first `write`."""
 
     def write(self, data: bytes) -> None:
         self.file.write(data)

@@ -1,14 +1,15 @@
 """Makes the writes inside the `with` block of a lock or an election conditional on it.
 
-The context variable `SCOPE` has the blocks that the current thread or task is in. A task inherits it, and so may
-another thread, which is why a block names its thread. That other thread must keep the blocks that it has inherited,
-since asgiref's `sync_to_async` and `async_to_sync` copy its variables back to their caller.
+The context variable `SCOPE` lists the blocks that the current thread or task is in. Tasks inherit it. Other threads may
+inherit it too, so each block records its thread and guards only that thread's writes. A thread must not drop the blocks
+that it has inherited, since asgiref's `sync_to_async` and `async_to_sync` copy its context variables back to their
+caller.
 
 A write gets its `Guard` when the call begins. The session sends the guard with each attempt (protocol/guards.py), and
 the state machine checks it.
 
-A block may end in another context than the one that has begun it, and tasks keep their copies of a scope. So ending a
-block changes the `Block` itself, which then counts in no context.
+A block may end in a different context from the one in which it began, and tasks keep their own copies of a scope. So
+ending a block marks the `Block` object itself as ended, which all contexts see.
 """
 
 __lazy_modules__ = ["raftkv.client.keys.transactions", "raftkv.common.protocol.requests"]
@@ -30,8 +31,9 @@ from raftkv.common.protocol.requests import RequestKind
 _WRITES: Final = frozenset(
     code for code, row in OPERATIONS.items() if row.needs is not Needs.NOTHING and not row.layout.leases
 )
-"""The codes of the program's writes. An operation that names a lease begins or ends a hold, or is guarded by its
-own."""
+"""The codes of the operations that a block guards. Operations that name a lease are exempt: they acquire or release a
+hold, or that lease already fences them.
+"""
 _REQUEST: Final = int(Code.REQUEST)
 
 
@@ -64,7 +66,7 @@ class HeldTicket(Protocol):
 
 
 class Guard:
-    """The tickets that a write needs."""
+    """The tickets that must still be held when a write is applied."""
 
     __slots__ = ("holds", "tickets")
 
@@ -75,15 +77,17 @@ class Guard:
 
     def is_void(self) -> bool:
         """Whether the client knows that a ticket is lost. The write must then not be sent: a cluster before version 12
-        would apply it, and a restored one may have the ticket again."""
+        would apply it, and a cluster that was restored from a backup may still have the ticket's key.
+        """
         for ticket in self.tickets:  # noqa: SIM110, since a generator would add two calls to each guarded write
             if ticket.is_void():
                 return True
         return False
 
     def note_refusal(self) -> None:
-        """Report the loss after the cluster has refused a write. If there are several tickets, the refusal does not say
-        which is lost, and the watch of its key reports that."""
+        """Report the loss after the cluster has refused a write. With several tickets, the refusal does not say which
+        one is lost, so the watches of their keys report the loss instead.
+        """
         ticket = self.tickets[0]
         if ticket.is_acquired and all(each is ticket for each in self.tickets):
             ticket.lease.lose()
@@ -127,7 +131,9 @@ class Blocks:
         SCOPE.set(Scope([*_open_blocks(), block]))
 
     def end(self) -> None:
-        """End the caller's innermost block. If the caller has none, end the latest one that another has begun."""
+        """End the caller's innermost block. If the caller has none, end the latest one that another thread or task
+        began.
+        """
         blocks = _open_blocks()
         thread = threading.get_ident()
         for block in ([each for each in blocks if each.of is self and each.thread == thread] or self._open)[-1:]:
@@ -144,7 +150,7 @@ class Blocks:
                 block.ticket = ticket
 
     def note_release(self) -> None:
-        """End the condition that the latest ticket has imposed."""
+        """Stop guarding writes with the latest ticket, which the program has released."""
         for block in self._open.copy():
             if block.ticket is self._ticket:
                 block.ticket = None
@@ -156,7 +162,7 @@ class Block:
 
     def __init__(self, of: Blocks, owner: object) -> None:
         self.of: Blocks | None = of
-        """None once the block has ended."""
+        """The blocks of the lock or election that this block belongs to; None once the block has ended."""
         self.owner = owner
         self.thread = threading.get_ident()
         self.ticket: HeldTicket | None = None
@@ -170,9 +176,10 @@ class Scope:
     def __init__(self, blocks: Sequence[Block], works_for: int | None = None) -> None:
         self.blocks = blocks
         self.works_for = works_for
-        """If set, the blocks of this thread count instead."""
+        """The id of the thread whose blocks apply instead of the current thread's, if any."""
         self._guard: Guard | None = None
-        """The latest result of `guard_of`. Consecutive writes share it, and so one guard in their request."""
+        """The latest result of `guard_of`. Consecutive writes share this object, so their request needs only one guard.
+        """
 
     def guard_of(self, store: object, code: int, key: bytes, value: bytes) -> Guard | None:
         """Return the guard for a call of the client with this store, or None if the call needs none."""
@@ -204,21 +211,23 @@ def _open_blocks() -> list[Block]:
 
 
 def _changes_keys(kind: bytes, message: bytes) -> bool:
-    """Whether a request of etcd's API puts or deletes keys. Leases, users, and transactions that only read, do not."""
+    """Whether a request of etcd's API puts or deletes keys. Requests for leases or users and read-only transactions do
+    not.
+    """
     if kind[0] == RequestKind.TXN:
         return has_writes(message)
     return kind[0] in (RequestKind.PUT, RequestKind.DELETE_RANGE)
 
 
 def scope_for_helpers() -> Scope | None:
-    """Return the caller's scope for the coroutines that work for it on the background thread."""
+    """Return the caller's scope, for coroutines that run on the background thread on the caller's behalf."""
     scope = SCOPE.get()
     return None if scope is None else Scope(scope.blocks, scope.works_for or threading.get_ident())
 
 
 @contextmanager
 def unguarded() -> Iterator[None]:
-    """Exempt the library's own records from the blocks that the caller is in."""
+    """Suspend the caller's guards, so that the library can write its own records."""
     token = SCOPE.set(None)
     try:
         yield

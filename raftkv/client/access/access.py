@@ -49,7 +49,8 @@ class Access:
         lacks_common_name: bool = False,
     ) -> None:
         """`metadata` has further headers for all calls. If there is a user, the user's token replaces these headers.
-        `lacks_common_name`: the client has a certificate, but that names no user."""
+        `lacks_common_name` says that the client's certificate names no user.
+        """
         self.arguments = arguments or {}
         """The arguments of `make_access`. The command-line client hands them on to the program that it runs while it
         holds a lock or a lease. If they contain the password, it is kept up to date."""
@@ -111,7 +112,9 @@ def _open_without_name(
     *arguments: Any,
     **options: Any,
 ) -> OpenedStream:
-    """Open a stream, and add the cause if it is refused for lack of a user. A member only says that there is none."""
+    """Open a stream. If the member refuses it for lack of a user, add to the error that the certificate has no common
+    name.
+    """
 
     def explain(status: RpcError) -> None:
         is_anonymous = is_token_refused(status.details)
@@ -161,7 +164,7 @@ def make_access(
     if isinstance(password, os.PathLike):
         password = _reusable_password(Path(password).absolute())
     given = {"ca": files[0], "cert": files[1], "key": files[2], "user": user, "password": password}
-    # grpcio does not show the server's certificate.
+    # Only the built-in transport can check revocations, since grpcio does not expose the server's certificate.
     crl = revocation_list_for(files[0], files[1]) if chosen == BUILTIN else None
     connector = _make_tls(inherited, crl, *files) if has_tls else None
     login = _checked_login(user, password)

@@ -1,6 +1,6 @@
 """The methods of `AsyncClient` and `Client` for leases, locks, elections, queues and schedules.
 
-Change those of `AsyncCoordinationMethods`, and run scripts/generate_blocking.py, as for async_client.py.
+Edit `AsyncCoordinationMethods`, and then run scripts/generate_blocking.py to update `CoordinationMethods`.
 """
 
 from raftkv.client.features import LAZY_MODULES
@@ -67,10 +67,9 @@ class CoordinationMethods(BaseClient):
         timeouts, whichever is longer, rounded up to whole seconds. `on_lost` is called if the lease is lost before you
         revoke it.
 
-        A lease is renewed three times in each `ttl`. Slow disks of the members delay the renewals: with the default
-        `ttl`, a lease lasts as long as every write takes less than 3 s. After `recover`, `restore` or
-        `force-new-cluster`, each lease restarts with its full TTL, since the restored data may lack its latest
-        renewals.
+        A lease is renewed three times in each `ttl`. Slow disks on the members delay the renewals. With the default
+        `ttl`, a lease survives if every write takes less than 3 s. After `recover`, `restore` or `force-new-cluster`,
+        each lease restarts with its full TTL, since the restored data may lack its latest renewals.
         """
         return Lease(self._portal, AsyncLease(self._renewer, checked_ttl(ttl), on_lost))
 
@@ -96,22 +95,25 @@ class CoordinationMethods(BaseClient):
         exits on another thread releases its hold, and then raises NotHeld. A reentrant lock that was lost has to be
         released before its holder can acquire it again.
 
-        The lock's keys begin with `<name>/`, and are those of the holder and of the waiting clients. A lock and an
-        election of the same name exclude each other, and are refused while a semaphore or a read-write lock uses that
-        name. Avoid names that end in `/queue` or `/holders`, since a read-write lock uses these for its own keys. `ttl`
-        is rounded as for a `lease`.
+        The holder and each waiting client have a key that begins with `<name>/`. A lock and an election of the same
+        name exclude each other, and are refused while a semaphore or a read-write lock uses that name. Avoid names that
+        end in `/queue` or `/holders`, since a read-write lock uses these for its own keys. `ttl` is rounded as for a
+        `lease`.
         """
         return Lock(self._portal, plain_lock(self._renewer, name, ttl, on_lost, reentrant, guard))
 
     def read_lock(self, name: str | bytes, ttl: Seconds = TTL_S, on_lost: OnLost | None = None) -> Lock:
-        """A lock that any number of readers may hold at once, while no client holds the `write_lock` of this name."""
+        """Return a lock that any number of readers may hold at once, while no client holds the `write_lock` of this
+        name.
+        """
         return Lock(self._portal, shared_lock(self._renewer, name, ttl, on_lost, READER))
 
     def write_lock(
         self, name: str | bytes, ttl: Seconds = TTL_S, on_lost: OnLost | None = None, *, guard: bool = True
     ) -> Lock:
-        """A lock that one client may hold at a time, and only while no client holds the `read_lock` of this name.
-        `guard` is as for `lock`."""
+        """Return a lock that one client may hold at a time, and only while no client holds the `read_lock` of this
+        name. `guard` is as for `lock`.
+        """
         return Lock(self._portal, shared_lock(self._renewer, name, ttl, on_lost, WRITER, guard=guard))
 
     def semaphore(
@@ -124,9 +126,9 @@ class CoordinationMethods(BaseClient):
         self, name: str | bytes, ttl: Seconds = TTL_S, on_lost: OnLost | None = None, *, guard: bool = True
     ) -> Election:
         """Return the election with this name, in which one of several programs becomes the leader. If the leader dies,
-        the next candidate leads after `ttl` seconds. `on_lost` is called if this program's lease ends while it
-        leads. While it leads, its `with` block guards the writes inside as that of a `lock` does, unless `guard` is
-        false."""
+        the next candidate leads after `ttl` seconds. `on_lost` is called if this program's lease ends while it leads.
+        Unless `guard` is false, the writes inside the election's `with` block apply only while this program leads.
+        """
         return Election(
             self._portal, AsyncElection(self._renewer, checked_name(name), checked_ttl(ttl), on_lost, guard)
         )
@@ -183,12 +185,13 @@ class CoordinationMethods(BaseClient):
         An attempt also counts if its worker has died. If you close the client during a `take`, no attempt is counted
         for a job that `take` has not returned yet, provided that the cluster responds within a second.
 
-        With `keep`, a job that this object's workers acknowledge stays `"done"` for so many seconds, and `job` and
-        `wait` return what the handler of `work` has returned. The result is encoded with `codec`. After `ack`, `acking`
-        or a `with` block, it is None. Until all members run 3.0.0 or later, such workers are refused.
+        With `keep`, an acknowledged job stays in the state `"done"` for that many seconds. Meanwhile, `job` and `wait`
+        return the result of the handler of `work`, which is encoded with `codec`. After `ack`, `acking` or a `with`
+        block, the result is None. Set `keep` in the workers. The cluster refuses such workers until all members run
+        3.0.0 or later.
 
-        `backoff` has the seconds for which a job is delayed after its first failed attempt, its second, and so on. The
-        last delay repeats. By default, the delay doubles from 1 to at most 60 seconds. `keep` and the delays are
+        `backoff` lists the seconds for which a job is delayed after its first failed attempt, its second, and so on.
+        The last delay repeats. By default, the delay doubles from 1 to at most 60 seconds. `keep` and the delays are
         rounded up to whole seconds.
 
         The queue's keys begin with `<name>/`. The name may contain slashes, but none of its segments may be `.jobs` or
@@ -275,7 +278,8 @@ class CoordinationMethods(BaseClient):
         order. With `ordered`, it takes from the first queue that has a waiting job.
 
         With `prefix` instead, the group has all queues whose names begin with it, including those that appear later.
-        They take turns, so a priority counts only within its queue. The user needs the rights to the whole prefix.
+        The queues take turns, so a priority counts only within its queue. The user needs the rights to the whole
+        prefix.
         """
         attempts = None if max_attempts is None else checked_number("max_attempts", max_attempts)
         selector = group_selector(names, prefix, ordered)
@@ -316,7 +320,7 @@ class CoordinationMethods(BaseClient):
         two seconds late, or later after an outage.
 
         A shortened interval applies as soon as its process has taken over. Raises WrongValue if this client already
-        runs a schedule with this name at other times.
+        runs a different schedule with this name.
 
         If the user loses a permission while the schedule is running, it waits until the permission is granted again.
         Other errors that waiting cannot fix are logged and raised.
@@ -352,9 +356,9 @@ class CoordinationMethods(BaseClient):
         first field gives the seconds. Raises WrongValue at once for a wrong expression, for one that never matches, and
         for an unknown zone. Raises WrongType at once if `function` cannot be called without arguments.
 
-        The due times go by the clock of the process that runs the function. The cluster remembers each run for `grace`
-        seconds plus a margin, which is 100 intervals, but at least an hour and at most a day. A clock that is wrong by
-        more than this margin can repeat a run.
+        The due times are based on the clock of the process that runs the function. The cluster remembers each run for
+        `grace` seconds plus a margin, which is 100 intervals, but at least an hour and at most a day. A clock that is
+        wrong by more than this margin can repeat a run.
         """
         name = checked_name(name)
         lock = plain_lock(self._renewer, name, ttl, on_lost)
@@ -374,9 +378,10 @@ class CoordinationMethods(BaseClient):
                 self._run(schedule.end())
 
     def schedules(self, prefix: str | bytes = b"") -> list[ScheduleStatus]:
-        """Return the schedules of `cron`, `every` and Celery beat with their last runs, sorted by name. The list has
-        those whose names begin with `prefix`, and whose keys the user may read. A schedule stays in it until you delete
-        the key `<name>/.schedule`."""
+        """Return the schedules of `cron`, `every` and Celery beat with their last runs, sorted by name. The list
+        includes the schedules whose names begin with `prefix`, and whose keys the user may read. A schedule stays in it
+        until you delete the key `<name>/.schedule`.
+        """
         return self._run(list_schedules(self._store, as_bytes("prefix", prefix)))
 
     def run_once(
@@ -440,10 +445,9 @@ class AsyncCoordinationMethods(BaseClient):
         timeouts, whichever is longer, rounded up to whole seconds. `on_lost` is called if the lease is lost before you
         revoke it.
 
-        A lease is renewed three times in each `ttl`. Slow disks of the members delay the renewals: with the default
-        `ttl`, a lease lasts as long as every write takes less than 3 s. After `recover`, `restore` or
-        `force-new-cluster`, each lease restarts with its full TTL, since the restored data may lack its latest
-        renewals.
+        A lease is renewed three times in each `ttl`. Slow disks on the members delay the renewals. With the default
+        `ttl`, a lease survives if every write takes less than 3 s. After `recover`, `restore` or `force-new-cluster`,
+        each lease restarts with its full TTL, since the restored data may lack its latest renewals.
         """
         return AsyncLease(self._renewer, checked_ttl(ttl), on_lost)
 
@@ -469,22 +473,25 @@ class AsyncCoordinationMethods(BaseClient):
         exits on another thread releases its hold, and then raises NotHeld. A reentrant lock that was lost has to be
         released before its holder can acquire it again.
 
-        The lock's keys begin with `<name>/`, and are those of the holder and of the waiting clients. A lock and an
-        election of the same name exclude each other, and are refused while a semaphore or a read-write lock uses that
-        name. Avoid names that end in `/queue` or `/holders`, since a read-write lock uses these for its own keys. `ttl`
-        is rounded as for a `lease`.
+        The holder and each waiting client have a key that begins with `<name>/`. A lock and an election of the same
+        name exclude each other, and are refused while a semaphore or a read-write lock uses that name. Avoid names that
+        end in `/queue` or `/holders`, since a read-write lock uses these for its own keys. `ttl` is rounded as for a
+        `lease`.
         """
         return plain_lock(self._renewer, name, ttl, on_lost, reentrant, guard)
 
     def read_lock(self, name: str | bytes, ttl: Seconds = TTL_S, on_lost: OnLost | None = None) -> AsyncLock:
-        """A lock that any number of readers may hold at once, while no client holds the `write_lock` of this name."""
+        """Return a lock that any number of readers may hold at once, while no client holds the `write_lock` of this
+        name.
+        """
         return shared_lock(self._renewer, name, ttl, on_lost, READER)
 
     def write_lock(
         self, name: str | bytes, ttl: Seconds = TTL_S, on_lost: OnLost | None = None, *, guard: bool = True
     ) -> AsyncLock:
-        """A lock that one client may hold at a time, and only while no client holds the `read_lock` of this name.
-        `guard` is as for `lock`."""
+        """Return a lock that one client may hold at a time, and only while no client holds the `read_lock` of this
+        name. `guard` is as for `lock`.
+        """
         return shared_lock(self._renewer, name, ttl, on_lost, WRITER, guard=guard)
 
     def semaphore(
@@ -497,9 +504,9 @@ class AsyncCoordinationMethods(BaseClient):
         self, name: str | bytes, ttl: Seconds = TTL_S, on_lost: OnLost | None = None, *, guard: bool = True
     ) -> AsyncElection:
         """Return the election with this name, in which one of several programs becomes the leader. If the leader dies,
-        the next candidate leads after `ttl` seconds. `on_lost` is called if this program's lease ends while it
-        leads. While it leads, its `with` block guards the writes inside as that of a `lock` does, unless `guard` is
-        false."""
+        the next candidate leads after `ttl` seconds. `on_lost` is called if this program's lease ends while it leads.
+        Unless `guard` is false, the writes inside the election's `with` block apply only while this program leads.
+        """
         return AsyncElection(self._renewer, checked_name(name), checked_ttl(ttl), on_lost, guard)
 
     @overload
@@ -554,12 +561,13 @@ class AsyncCoordinationMethods(BaseClient):
         An attempt also counts if its worker has died. If you close the client during a `take`, no attempt is counted
         for a job that `take` has not returned yet, provided that the cluster responds within a second.
 
-        With `keep`, a job that this object's workers acknowledge stays `"done"` for so many seconds, and `job` and
-        `wait` return what the handler of `work` has returned. The result is encoded with `codec`. After `ack`, `acking`
-        or a `with` block, it is None. Until all members run 3.0.0 or later, such workers are refused.
+        With `keep`, an acknowledged job stays in the state `"done"` for that many seconds. Meanwhile, `job` and `wait`
+        return the result of the handler of `work`, which is encoded with `codec`. After `ack`, `acking` or a `with`
+        block, the result is None. Set `keep` in the workers. The cluster refuses such workers until all members run
+        3.0.0 or later.
 
-        `backoff` has the seconds for which a job is delayed after its first failed attempt, its second, and so on. The
-        last delay repeats. By default, the delay doubles from 1 to at most 60 seconds. `keep` and the delays are
+        `backoff` lists the seconds for which a job is delayed after its first failed attempt, its second, and so on.
+        The last delay repeats. By default, the delay doubles from 1 to at most 60 seconds. `keep` and the delays are
         rounded up to whole seconds.
 
         The queue's keys begin with `<name>/`. The name may contain slashes, but none of its segments may be `.jobs` or
@@ -644,7 +652,8 @@ class AsyncCoordinationMethods(BaseClient):
         order. With `ordered`, it takes from the first queue that has a waiting job.
 
         With `prefix` instead, the group has all queues whose names begin with it, including those that appear later.
-        They take turns, so a priority counts only within its queue. The user needs the rights to the whole prefix.
+        The queues take turns, so a priority counts only within its queue. The user needs the rights to the whole
+        prefix.
         """
         attempts = None if max_attempts is None else checked_number("max_attempts", max_attempts)
         selector = group_selector(names, prefix, ordered)
@@ -682,7 +691,7 @@ class AsyncCoordinationMethods(BaseClient):
         two seconds late, or later after an outage.
 
         A shortened interval applies as soon as its process has taken over. Raises WrongValue if this client already
-        runs a schedule with this name at other times.
+        runs a different schedule with this name.
 
         If the user loses a permission while the schedule is running, it waits until the permission is granted again.
         Other errors that waiting cannot fix are logged and raised.
@@ -718,9 +727,9 @@ class AsyncCoordinationMethods(BaseClient):
         first field gives the seconds. Raises WrongValue at once for a wrong expression, for one that never matches, and
         for an unknown zone. Raises WrongType at once if `function` cannot be called without arguments.
 
-        The due times go by the clock of the process that runs the function. The cluster remembers each run for `grace`
-        seconds plus a margin, which is 100 intervals, but at least an hour and at most a day. A clock that is wrong by
-        more than this margin can repeat a run.
+        The due times are based on the clock of the process that runs the function. The cluster remembers each run for
+        `grace` seconds plus a margin, which is 100 intervals, but at least an hour and at most a day. A clock that is
+        wrong by more than this margin can repeat a run.
         """
         name = checked_name(name)
         lock = plain_lock(self._renewer, name, ttl, on_lost)
@@ -740,9 +749,10 @@ class AsyncCoordinationMethods(BaseClient):
                 await self._run(schedule.end())
 
     async def schedules(self, prefix: str | bytes = b"") -> list[ScheduleStatus]:
-        """Return the schedules of `cron`, `every` and Celery beat with their last runs, sorted by name. The list has
-        those whose names begin with `prefix`, and whose keys the user may read. A schedule stays in it until you delete
-        the key `<name>/.schedule`."""
+        """Return the schedules of `cron`, `every` and Celery beat with their last runs, sorted by name. The list
+        includes the schedules whose names begin with `prefix`, and whose keys the user may read. A schedule stays in it
+        until you delete the key `<name>/.schedule`.
+        """
         return await self._run(list_schedules(self._store, as_bytes("prefix", prefix)))
 
     async def run_once(

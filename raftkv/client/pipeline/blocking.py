@@ -1,12 +1,13 @@
 """The driver of a `Client`: a thread that waits for a call sends it and reads the response itself.
 
 If several threads wait, one of them is the *reader*. It waits for the socket, without the lock, and wakes the others
-when their responses arrive. When it leaves, it wakes a successor. If no caller is left but something is still expected
+when their responses arrive. When it leaves, it wakes a successor. If no caller is left but responses are still expected
 (for a future, a renewal, or a wait for a job), a reader thread takes over. The role only saves wakeups: any thread may
 read under the lock, and the worker does if a response is late.
 
-The fallback driver (interrupts.py, rule 5) has its own connection and session. Its writes must not overtake earlier
-futures, so callers run no I/O steps while there are any. Renewals and revocations use it too while a step is suspended.
+The fallback driver (interrupts.py, rule 5) has its own connection and session. Its writes must not overtake those of
+earlier futures, so callers leave all I/O steps to other threads while futures are pending. Renewals and revocations
+also use the fallback driver while an interrupt has suspended a step.
 """
 
 import threading
@@ -46,7 +47,9 @@ class BlockingDriver(Driver):
         super().__init__(cluster, fails_fast)
         self._supervisor.served_at = _SERVED_AT
         self._callers: dict[PendingCall, Wakeup | None] = {}
-        """The calls whose threads can take the reader's role -> the wakeup of the thread, if it sleeps."""
+        """Maps each call whose thread can become the reader to that thread's wakeup, or to None if the thread is not
+        asleep.
+        """
         self._reader = Role()
         """The reader's role. Its holder is the reader's `PendingCall` or `LoneCall`, or the reader thread."""
         self._futures = Futures(self.worker, cluster.timeout)
@@ -54,18 +57,26 @@ class BlockingDriver(Driver):
         self._fallback: BlockingDriver | None = None
         self._is_fallback = False
         self._diverted: set[int] = set()
-        """The threads that may have futures at the fallback driver. To stay in order, their later calls go there."""
+        """The threads that may have futures pending on the fallback driver. Their later calls go there too, to preserve
+        the order.
+        """
         self.waits_for_writes = True
-        """False if the client's `with` block has ended, which has waited already or must not wait."""
+        """Whether closing waits for pending writes. False after the client's `with` block, which has either waited
+        already or must not wait.
+        """
         self._closes_after = 0.0
-        """Until when `_close` waits for the writes of futures, because the caller of `close` could not."""
+        """The deadline until which `_close` waits for the writes of futures. Set if the caller of `close` could not
+        wait itself.
+        """
         self.worker.steps.append(self._check_reader_thread)
 
     # ---- calls that wait ---------------------------------------------------------------------------------------------
 
     def exchange(self, lone: LoneCall, seconds: float) -> Any:
-        """If the driver is idle, send the call, and wait for at most this time. Returns the result of a plain response.
-        Otherwise it returns PENDING, and `lone.as_pending()` tells whether the call has begun, and how it has ended."""
+        """The fast path: if the driver is idle, send the call and wait at most `seconds`. Returns the result if an
+        ordinary response arrives. Otherwise returns PENDING, and `lone.as_pending()` tells whether the call has begun,
+        and how it has ended.
+        """
         stream = self._readable
         worker = self.worker
         if self._is_busy or stream is None or self.io.owners or self._diverted or self._futures.pending:
@@ -93,8 +104,9 @@ class BlockingDriver(Driver):
         return result
 
     def _leave_exchange(self, lone: LoneCall) -> PendingCall:
-        """Turn the caller of an exchange into an ordinary caller, and return its call. This needs no lock: the next
-        step adopts the call, unless an earlier step has."""
+        """Move a call from the fast path (`exchange`) to the general path, and return it. This needs no lock: the next
+        step adopts the call, unless an earlier step has.
+        """
         call = lone.as_pending()
         if self._session.exchange is lone:
             call.claim()
@@ -145,7 +157,7 @@ class BlockingDriver(Driver):
         return self._attend(call, seconds)
 
     def _attend(self, call: PendingCall, seconds: float) -> bool:
-        """Like `_wait`, but without an exchange: the caller runs I/O steps, or sleeps while another thread reads."""
+        """Like `_wait`, but without the fast path: the caller runs I/O steps, or sleeps while another thread reads."""
         try:
             self._callers[call] = None
             if self.enqueue(call):

@@ -23,7 +23,7 @@ class Tally:
 class FailedWrites:
     def __init__(self) -> None:
         self.will_be_raised = False
-        """Whether a caller of `close` is going to raise the failures, so that `log` leaves them."""
+        """Whether a caller of `close` is going to raise the failures, in which case `log` skips them."""
         self._tallies: dict[tuple[type[Error], str], Tally] = {}
 
     def __bool__(self) -> bool:

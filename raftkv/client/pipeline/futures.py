@@ -2,10 +2,10 @@
 
 Completing a future takes its lock and runs the program's callbacks, and either may block: Ctrl-C inside
 `concurrent.futures.wait` can leave the lock held for ever. So only the reader thread (blocking.py) completes futures,
-without the client's lock, and it is replaced if it is stuck.
+without the client's lock, and a new thread replaces it if it is stuck.
 
-A program need not look at its futures. So closing the client, and the end of the program, wait for their writes, and
-report the failures that the program has not seen (failed_writes.py).
+A program may ignore its futures. So the client waits for their writes when it is closed or the program exits, and
+reports the failures that the program has not seen (failed_writes.py).
 """
 
 import _thread
@@ -32,7 +32,7 @@ from raftkv.common.system.unpatched_clock import monotonic
 
 _LOG: Final = logging.getLogger("concurrent.futures")
 _STUCK_S: Final = 0.05
-"""How long a future whose lock is held may delay the next one."""
+"""How long the reader thread may block on a future's lock before it counts as stuck."""
 _all: Final = WeakSet["Futures"]()
 
 
@@ -63,7 +63,9 @@ class CallFuture(Future[Any]):
     _is_awaited = False
     """Whether a thread waits in `result` or `exception`, and so is about to read the error."""
     _counted_in: list[Tally] | None = None
-    """None until the write counts as failed. Then its tally, until the program observes the failure."""
+    """None until the write is counted as failed. Then a list with its tally, which is emptied once the program observes
+    the failure.
+    """
 
     def __init__(self, call: PendingCall, futures: Futures) -> None:
         # The same as `Future.__init__`, except for the condition. `_LazyCondition` is a native lock, which does not
@@ -122,7 +124,7 @@ class CallFuture(Future[Any]):
             self._discount()
 
     def count_unfinished(self) -> None:
-        """Count the write as failed if it has failed or not ended, because nobody will complete this future."""
+        """Count the write as failed unless it has succeeded. Call this if the future will never be completed."""
         if (outcome := self._call.outcome) is PENDING:
             self._count(OutcomeUnknown("the program has ended; the write may have been applied", "CANCELLED"))
         elif isinstance(outcome, Error):
@@ -263,7 +265,7 @@ class Futures:
 def _finish_writes() -> None:
     """Wait for the writes of the clients that are still open, unless Ctrl-C has ended the program."""
     uncaught = getattr(sys, "last_exc", None)
-    is_interrupted = isinstance(uncaught, KeyboardInterrupt) and not hasattr(sys, "ps1")  # a prompt outlives Ctrl-C
+    is_interrupted = isinstance(uncaught, KeyboardInterrupt) and not hasattr(sys, "ps1")  # Ctrl-C does not end a REPL
     began = monotonic()
     clients = [*_all]
     try:

@@ -1,9 +1,10 @@
 """Holds a read back until the client's earlier writes that may affect it have ended, so that the read sees them.
 
-Writes are applied in order, so a read waits for the last of these. If that one fails or is cancelled, the read may have
-to wait for an earlier one. Writes are indexed only once a read follows them, so a client that only writes pays nothing.
+Writes are applied in order, so a read waits only for the last such write. If that one fails or is cancelled, the read
+may have to wait for an earlier one. Writes are indexed only once a read follows them, so a client that only writes pays
+nothing.
 
-An interrupt may leave the index inconsistent. The session then takes the calls in `reads`, and drops the rest.
+An interrupt may leave the index inconsistent. The session then recovers the calls from `reads`, and discards the index.
 """
 
 from bisect import bisect_left, insort
@@ -18,7 +19,7 @@ from raftkv.client.pipeline.footprints import Bounds, Footprint, read_by, writte
 _ORDER: Final = attrgetter("order")
 
 type _Writes = deque[PendingCall]
-"""In the order of their submission. Some may have ended."""
+"""Writes in the order of their submission. Some may have ended."""
 
 
 class HeldReads:
@@ -28,7 +29,7 @@ class HeldReads:
         self.writes: deque[tuple[PendingCall, Footprint]] = deque()
         """The indexed writes, in the order of their submission. No read is held while there are none."""
         self._waits: list[tuple[int, int, PendingCall, PendingCall]] = []
-        """A heap of: the order of a write, the order of a read that waits for it, the write, and the read."""
+        """A heap of (write order, read order, write, read), for each held read and the write that it waits for."""
         self._by_key: dict[bytes, _Writes] = {}
         self._sorted_keys: list[bytes] = []
         self._by_range: dict[Bounds, _Writes] = {}

@@ -12,8 +12,9 @@ MIN_BYTES: Final = 32 << 10
 would time out together."""
 HEALTH_CHECK_INTERVAL_S: Final = 5.0
 """After this time without a response, by the monotonic or the wall clock, the client sends a probe, and writes wait for
-its response. A proxy may have dropped the connection silently, or the process may be a copy. A write that is sent on a
-dead connection would be in doubt."""
+its response. A proxy may have dropped the connection silently, or the process may have been cloned. A write that is
+sent on a dead connection would be in doubt.
+"""
 
 
 @dataclass(slots=True)
@@ -42,22 +43,23 @@ class StreamState:
     """When the stream was last used, by the wall clock."""
     used_at: float = inf
     confirming_id: int = 0
-    """After a pause: the lowest id whose response proves that the connection lives; else 0. Responses to earlier
-    requests may have arrived before the pause."""
+    """After an idle period, the lowest request id whose response proves that the connection is alive; otherwise 0.
+    Responses to earlier requests may have arrived before that period.
+    """
     session_id: int = 0
     """The last session that was opened on this stream."""
     session_opened_at: float = -inf
     in_flight: dict[int, Request] = field(default_factory=dict)
-    """By id, in the order of sending."""
+    """The requests by id, in the order in which they were sent."""
     last_id: int = 0
     responded_at: float = inf
-    """Infinite until the leader has responded."""
+    """When the leader last responded; infinite until its first response."""
     probe_id: int = 0
     ping_id: int = 0
     open_id: int = 0
     close_id: int = 0
     is_draining: bool = False
-    """Nothing more is sent. The stream ends when all responses have arrived."""
+    """Whether the stream accepts no more requests. It ends when all responses have arrived."""
     max_accepted_span: int = 1
     """The largest span (see MAX_SPAN in session.py) that the servers have accepted on this stream. They may refuse the
     last writes of a request with a larger span. So no write may follow that request before its response: the servers
@@ -70,8 +72,10 @@ class StreamState:
     reads_paused_until: float = 0.0
 
     def note_use(self, now: float, wall: float) -> None:
-        """Call this before each request and response. While a write waits, the driver's ticks lead here too, so a slow
-        response to a probe does not count as a pause."""
+        """Record a use of the stream, and require a health check if it was idle. Call this before each request and
+        response. The driver's ticks also call it while a write waits, so a slow response to a probe does not count as
+        idle time.
+        """
         if now - self.used_at > HEALTH_CHECK_INTERVAL_S or abs(wall - self.used_wall) > HEALTH_CHECK_INTERVAL_S:
             self.confirming_id = self.last_id + 1
         self.used_at = now

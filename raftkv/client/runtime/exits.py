@@ -1,4 +1,4 @@
-"""Calls a function when the process ends, as late as its threads still run.
+"""Calls a function at process exit, as late as possible while threads still run.
 
 `atexit` alone is not enough. Handlers that were registered earlier run later, and the children of some process pools
 end with `os._exit`.
@@ -17,11 +17,12 @@ class ExitHook:
         self._function = function
         self._process = 0
         if hasattr(os, "register_at_fork"):
-            # The program's own receiver of Celery's signal may be the first in a child to call `register`.
+            # Connect before the fork: a child may first call `register` from a receiver of Celery's signal, which is
+            # too late.
             os.register_at_fork(before=self._connect_to_celery)
 
     def register(self) -> None:
-        """Let the end of this process call the function. A forked process has to register again."""
+        """Arrange for the function to be called when this process exits. A forked process has to register again."""
         if self._process == os.getpid():
             return
         self._process = os.getpid()
@@ -44,8 +45,9 @@ class ExitHook:
 class _Handler:
     """A handler for `atexit` that calls its function again after all other handlers.
 
-    Python releases the handlers once all have run, including those that were registered too late to run. Threads stop
-    only after that. The first call is needed too, since a later handler shuts down `logging`.
+    The second call comes from `__del__`. Python releases the handlers after all have run, including any that were
+    registered too late to run, and stops threads only after that. The first call is needed too, since a later handler
+    shuts down `logging`.
     """
 
     def __init__(self, function: Callable[[], None]) -> None:

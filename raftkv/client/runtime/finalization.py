@@ -1,4 +1,4 @@
-"""Gives a call its usual error if it needs a lazy import while the interpreter is ending.
+"""Makes a call raise NotApplied instead of ImportError if it needs a lazy import during interpreter shutdown.
 
 Python can import nothing then. All calls are refused at that time anyway (worker.py), but a finalizer expects
 `NotApplied`, and would get an ImportError from a feature that the program has not used before.

@@ -12,8 +12,9 @@ from typing import Any
 
 
 async def outlast_cancellation(wait: Callable[[], Awaitable[object]]) -> None:
-    """Repeat `wait` until it returns, and then raise the last cancellation, if there was one. `wait` must return
-    without yielding once its condition holds."""
+    """Await `wait()` to its end, and call it again after each cancellation. Then raise the last cancellation, if there
+    was one. `wait` must return without yielding once its condition holds.
+    """
     try:
         await wait()
         return
@@ -35,8 +36,9 @@ def _shield_from_anyio() -> AbstractContextManager[object]:
 
 
 async def await_task(task: asyncio.Task[Any], on_cancel: Callable[[], object] = lambda: None) -> None:
-    """Wait until the task has ended. Each cancellation of the caller calls `on_cancel`, and reaches the task once. The
-    caller gets it too, after the task has ended, even if the task swallows it."""
+    """Wait until the task has ended. Each cancellation of the caller calls `on_cancel`, and is forwarded to the task
+    once. After the task has ended, the caller gets CancelledError, even if the task has swallowed it.
+    """
 
     async def wait() -> None:
         if not task.done():
@@ -46,10 +48,11 @@ async def await_task(task: asyncio.Task[Any], on_cancel: Callable[[], object] = 
 
 
 class _CancelRelay(asyncio.Future[None]):
-    """A future that is done when a task is, and cancels that task at the moment when its own waiter is cancelled.
+    """A future that completes with a task. Cancelling the future cancels the task synchronously.
 
-    At its end, `asyncio.run` cancels both tasks. asyncio merges the cancellations that a task gets before it runs
-    again. If the waiter passed its cancellation on only after waking up, that would abort the task's cleanup.
+    At its end, `asyncio.run` cancels both that task and the one that awaits this future. asyncio merges the
+    cancellations that a task gets before it runs again. If the waiter passed its cancellation on only after waking up,
+    that would abort the task's cleanup.
     """
 
     def __init__(self, task: asyncio.Task[Any], on_cancel: Callable[[], object]) -> None:

@@ -1,6 +1,6 @@
 """Encodes guards: the locks on which some writes of a batch are conditional.
 
-A client sends its guards beside the batch, in `ClientRequest.guards`, which a leader of 2.0.0 ignores. From
+A client sends its guards separately from the batch, in `ClientRequest.guards`, which a leader of 2.0.0 ignores. From
 GUARDS_VERSION on, the leader appends them to the batch as it proposes it. So the client need not know the cluster's
 version, and the leader checks a guarded write like any other.
 
@@ -26,7 +26,7 @@ _SIZE_BYTES: Final = _SIZE.size
 Hold = tuple[bytes, int, int]
 """The key of a ticket (lock_keys.py), its lease, and the revision at which it was created, as etcd counts revisions."""
 Guard = tuple[int, int, list[Hold]]
-"""The first and the last sequence number of some writes, and the holds that each of them needs."""
+"""The first and the last sequence number of a run of writes, and the holds that each of these writes requires."""
 
 
 def encode_hold(key: bytes, lease: int, revision: int) -> bytes:

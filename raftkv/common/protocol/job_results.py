@@ -6,11 +6,11 @@ from typing import Final, NamedTuple
 NO_VALUE: Final = b"none"
 """The outcome of a job that was acknowledged without a value."""
 VALUE: Final = b"value "
-"""Begins an outcome whose rest is the handler's value, encoded with the queue's codec."""
+"""The prefix of an outcome that holds the handler's result, encoded with the queue's codec."""
 ERROR: Final = b"error "
-"""Begins an outcome whose rest says why the worker could not keep the value."""
+"""The prefix of an outcome that says why the worker could not keep the result."""
 FULL: Final = b"full"
-"""The outcome that replaces one for which the store or a quota had no space."""
+"""The outcome that is stored if the store or a quota had no space for the real one."""
 
 _RESULT_VALUE: Final = re.compile(rb"done ([0-9]{1,19}) (?=none\Z|full\Z|value |error )")
 

@@ -12,8 +12,9 @@ COUNTER: Final = "counter"
 GAUGE: Final = "gauge"
 HISTOGRAM: Final = "histogram"
 UNTYPED: Final = "untyped"
-"""The type of those of etcd's metrics whose names break Prometheus' conventions. `promtool check metrics` accepts them
-with no other type."""
+"""The type for etcd's metrics whose names break Prometheus' conventions. `promtool check metrics` accepts such names
+only as untyped.
+"""
 
 
 class Row(NamedTuple):

@@ -1,8 +1,9 @@
 """Names the keys of work queues, and encodes the job that a worker has taken.
 
 Each job is a key `<name>/.jobs/<id>`. Its version is one more than the number of its attempts. A worker holds it by a
-key `<name>/.taken/<id>` with its lease. The acknowledgement deletes both keys. If the worker dies, only the second one
-goes, and the job is free again. The dots keep these keys apart from those of a queue or lock named like `<name>/jobs`.
+key `<name>/.taken/<id>` with its lease. The acknowledgement deletes both keys. If the worker dies, only the second key
+is deleted, and the job is free again. The dots keep these keys apart from those of a queue or lock named like
+`<name>/jobs`.
 
 A delayed job has a key in `.taken` whose lease nobody renews, so the cluster times the delay, and no clocks are
 compared. A job that is set aside moves to `<name>/.failed/<id>`.
@@ -10,12 +11,12 @@ compared. A job that is set aside moves to `<name>/.failed/<id>`.
 A priority other than 0 is a decimal number at `<name>/.taken/.priority/<id>`, where a worker's rights cover it. It
 counts only if it is not older than the job. A job that expires has a time to live on its keys until it is first taken.
 
-A worker may record why a job was set aside at `<name>/.taken/.failed/<id>`. The state machine takes that for the hold
-of a job that does not exist, since no id has the segment `.failed`, and so ignores it. The same applies to the marker
+A worker may record why a job was set aside at `<name>/.taken/.failed/<id>`. The state machine ignores that key: it
+looks like the hold of a job `.failed/<id>`, and no job has such an id. The same applies to the marker
 `<name>/.taken/.taken/<id>`, by which workers count how often they have died during a job.
 
-From version 11 of the state machine on, keys under `<name>/.taken/.jobs/` decide who gets a job. They are no holds
-either, and count only with a value of the right form:
+From version 11 of the state machine on, keys under `<name>/.taken/.jobs/` decide who gets a job. They are not holds
+either, and are ignored unless their value has the right form:
 
 * `paused` stops all takes.
 * `order/<id>` holds a job's `Order`. Like a priority, it counts only if it is not older than the job.
@@ -46,8 +47,9 @@ PAUSE: Final = CONTROL + b"paused"
 ORDER: Final = CONTROL + b"order/"
 FAILED_ORDER: Final = CONTROL + b"failed/"
 RESULT: Final = CONTROL + b"done/"
-"""Followed by the id of a finished job, this holds its result (job_results.py). A later job with the same id hides the
-result, and the state machine deletes the result when that job is deleted."""
+"""The prefix of the keys that hold the results of finished jobs (job_results.py), by id. A later job with the same id
+hides the result, and the state machine deletes the result when that job is deleted.
+"""
 LIMITS: Final = CONTROL + b"limits"
 RATE_COUNT: Final = CONTROL + b"rate"
 PAUSED: Final = b"paused 1"
@@ -86,8 +88,9 @@ def is_failed_job(name: bytes, key: bytes) -> bool:
 
 
 def with_revision(failed: bytes, revision: int) -> bytes:
-    """Return another key for a failed job, for use if an earlier failed job with the same id still has the key
-    `failed`. `revision` is the revision at which the new job was put."""
+    """Return an alternative to the key `failed`, for when an earlier failed job with the same id occupies it.
+    `revision` is the revision at which the new job was put.
+    """
     return b"%s~%d" % (failed, revision)
 
 
@@ -124,7 +127,7 @@ def decode_order(value: bytes) -> Order | None:
 
 
 class Limits(NamedTuple):
-    """The limits that the takes of all workers of a queue obey together. None stands for no limit."""
+    """The limits of a queue, which apply across all its workers. None means no limit."""
 
     running: int | None = None
     """The most jobs that workers may hold at once."""
@@ -132,7 +135,7 @@ class Limits(NamedTuple):
     """The most jobs that workers may take in a second, on average."""
 
     def encode(self) -> bytes:
-        """Return the value of the key LIMITS. It is empty if there is no limit, and so no key."""
+        """Return the value of the key LIMITS. Without any limit it is empty, which means that the key is deleted."""
         if self.running is None and self.per_second is None:
             return b""
         return b"limits %d %r" % (self.running or 0, float(self.per_second or 0))

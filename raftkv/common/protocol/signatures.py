@@ -1,7 +1,8 @@
-"""The arguments of each operation, with the types of layout.py. The client and the operation's effect share them.
+"""The arguments of each operation, with the types of layout.py. The client and the state machine share them.
 
-An operation needs its rights (`Row.needs`) for its key. One that touches other keys lists them in a method `ranges`.
-A `revision` is counted as etcd counts it. A `ttl` beside a `lease` grants that lease, for the `process` that asks.
+An operation requires the rights in `Row.needs` for its key. If it touches other keys, its method `ranges` lists them. A
+`revision` uses etcd's numbering. If an operation has both a `lease` and a `ttl`, it also grants that lease to the
+calling `process`.
 """
 
 from typing import NamedTuple
@@ -237,8 +238,9 @@ class TakeAnyJob(NamedTuple):
     ttl: Seconds = 0
     max_attempts: Number = 0
     turn: Number = 0
-    """0: take from the first queue that has a free job. Otherwise this is the worker's count of its takes, which
-    selects one of the queues whose next job has the highest priority."""
+    """0 takes from the first queue that has a free job. Any other value is the worker's take counter, which rotates
+    among the queues whose next job has the highest priority.
+    """
     process: Tail = b""
 
     def ranges(self) -> Ranges:
@@ -249,7 +251,9 @@ class TakeAnyJob(NamedTuple):
 class TakeJobByPrefix(NamedTuple):
     prefix: Key
     after: Value
-    """The name of the queue that has had the last turn. The job is from the next queue in sorted order that has one."""
+    """The name of the queue that was served last. The job comes from the next queue, in sorted order, that has a free
+    job.
+    """
     lease: LeaseId
     ttl: Seconds = 0
     max_attempts: Number = 0
@@ -327,7 +331,9 @@ class IncrementExisting(NamedTuple):
 
 
 class CountInWindow(NamedTuple):
-    """The key holds the end of a rate limit's window, and `<key>#count/<end>` its counter."""
+    """Counts a call towards a rate limit. The key holds the end of the current window, and `<key>#count/<end>` holds
+    its counter.
+    """
 
     key: Key
     amount: Value

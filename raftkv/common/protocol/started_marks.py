@@ -1,4 +1,4 @@
-"""Encodes the mark of a job that has started, and must not run again by itself.
+"""Encodes the mark of a started job, which must not be redelivered automatically.
 
 The mark is the value of the worker's hold, `<name>/.taken/<id>`. If the hold ends without an acknowledgement, the state
 machine sets the job aside, and writes the record of its failure from the mark. So these formats are part of the state
@@ -25,7 +25,7 @@ class StartedMark(NamedTuple):
         return b"started %d %s" % (self.time, self.process)
 
     def failure_record(self, revision: int, attempts: int) -> bytes:
-        """Return the record for the failed job whose key was created at this revision, as etcd counts them."""
+        """Return the record for the failed job whose key was created at `revision`, in etcd's numbering."""
         fields = {
             "revision": revision,
             "time": self.time,

@@ -99,5 +99,7 @@ def version_of_operations(recorded: int) -> int:
 
 
 ETCD_VERSION: Final = "3.6.8"
-"""The version of etcd that a member reports by default: the highest whose rules it keeps. Installers demand recent
-ones. From 3.6.9 on, MemberList would have to need a login, and Patroni before 4.1 could not connect."""
+"""The version of etcd that a member reports by default: the highest whose behaviour it matches, since installers
+require a recent one. From 3.6.9 on, MemberList would have to require a login, and then Patroni before 4.1 could not
+connect.
+"""

@@ -26,7 +26,7 @@ def machine_id() -> bytes:
 
 
 def boot_id() -> str:
-    """Return the random id that Linux has drawn at its start; empty on other systems."""
+    """Return the random id that Linux generates at boot; empty on other systems."""
     return read_kernel_file(Path("/proc/sys/kernel/random/boot_id"))
 
 
@@ -37,8 +37,9 @@ def is_physical(root: Path = Path("/")) -> bool:
 
 
 def _shows_no_hypervisor(root: Path) -> bool:
-    """A hypervisor announces itself by a flag of the CPU. It can be told to hide that flag, so its clock source and the
-    name of its hardware count too. A sandbox such as gVisor lists no clock source."""
+    """Whether no sign of a hypervisor is found. A hypervisor sets a CPU flag, but may be configured to hide it, so the
+    clock source and the hardware's name are checked too. A sandbox such as gVisor lists no clock source.
+    """
     flags = re.search(r"(?m)^flags\s*:(.*\bsse2\b.*)", read_kernel_file(root / "proc/cpuinfo"))
     if flags is None or "hypervisor" in flags[1].split() or read_kernel_file(root / "sys/hypervisor/type"):
         return False

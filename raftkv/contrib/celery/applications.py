@@ -20,7 +20,7 @@ from raftkv.contrib.celery.calls import CONTROL_RESERVE, call
 from raftkv.contrib.common import is_outage
 
 _CHECK_S: Final = 1.0
-"""How often a worker looks whether it has to write its keys again."""
+"""How often a worker checks whether it has to write its keys again."""
 
 
 class OtherApplication(Exception):
@@ -35,7 +35,7 @@ def name_of(app: Any) -> str | None:
 
 
 class QueueClaims:
-    """The keys of one worker. They outlast its connections."""
+    """The keys by which one worker claims its queues. They survive the worker's reconnections."""
 
     def __init__(self, broker: Broker, application: str, ttl: float) -> None:
         self._broker = broker
@@ -47,7 +47,7 @@ class QueueClaims:
         """The client that has granted the lease. Each test under `raftkv_isolated` has its own."""
         self._queues: set[str] = set()
         self._written: set[str] = set()
-        """The queues whose keys have the present lease."""
+        """The queues whose keys are attached to the current lease."""
         self._lock = threading.Lock()
         self._stop = timed_waits.event()
         new_thread("raftkv-celery-claims", self._keep).start()

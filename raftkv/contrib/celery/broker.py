@@ -60,7 +60,7 @@ class Broker:
 
     @property
     def client(self) -> Client:
-        # Not the result backend's client: its large results would hold up the acknowledgements.
+        # Do not share the result backend's client, whose large results would delay the acknowledgements.
         return await_client(self.url, self.options, role="broker")
 
     def queue_key(self, name: str) -> str:

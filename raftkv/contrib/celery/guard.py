@@ -1,8 +1,9 @@
 """Keeps a worker from beginning a task that it no longer holds, and tells the channel when a task begins and ends.
 
 A task waits in the worker for its countdown, for a rate limit, or for a free place in the pool. Meanwhile the worker
-may be stopped or cut off, so that another one gets the task, or the queue may be paused. Celery has no hook for
-dropping a task silently, so the request gets a check at the last moment at which its pool allows one.
+may be suspended or partitioned from the cluster, so that another worker gets the task, or the queue may be paused.
+Celery has no hook for dropping a task silently, so this module subclasses the request, and checks at the last moment
+that the pool allows.
 """
 
 import sys
@@ -31,7 +32,7 @@ def guard(sender: Any, request: Any, **_: object) -> None:
 def _guarded(base: Any) -> type:
     class Request(base):
         raftkv_note_end: Callable[[], None] | None = None
-        """For a running task that Celery has acknowledged at its start: removes its job."""
+        """A function that removes the task's job. Set while a task runs that Celery acknowledged at its start."""
 
         def execute_using_pool(self, pool: Any, **options: Any) -> Any:
             if _drop_if_lost(self):
@@ -54,7 +55,8 @@ def _guarded(base: Any) -> type:
             super().on_accepted(*arguments, **options)
 
         def on_success(self, failed__retval__runtime: Any, **options: Any) -> Any:
-            # Other pools than prefork report SystemExit as a bare exception, at which Celery fails, and ends no task.
+            # Pools other than prefork report SystemExit as a bare exception. Celery would fail on that without ending
+            # the task.
             if self.raftkv_note_end and not isinstance(failed__retval__runtime, tuple):
                 return self.on_failure(failed__retval__runtime)
             outcome = super().on_success(failed__retval__runtime, **options)
@@ -77,7 +79,8 @@ def _guarded(base: Any) -> type:
             reports the task's start, for example while it unpickles the task."""
             self.message.channel.note_begun(self.message.delivery_tag)
             outcome = super().on_failure(*arguments, **options)
-            if not self._already_cancelled:  # by a cold shutdown, whose end sets the job aside
+            # else a cold shutdown has cancelled it, and its job is set aside when the worker exits
+            if not self._already_cancelled:
                 _note_end(self, has_result=options.get("return_ok", False))
             return outcome
 
@@ -91,10 +94,12 @@ def _guarded(base: Any) -> type:
 
 
 def _note_end(request: Any, has_result: bool) -> None:
-    """Call this after Celery has stored the task's last state, so that a worker that dies in between loses nothing.
+    """Remove the job of a task that was acknowledged early. Call this after Celery has stored the task's last state, so
+    that a worker that dies in between loses nothing.
 
     During a cold shutdown, Celery stores no state for a task that has no result of its own. Its job then stays held,
-    and the end of the worker sets it aside."""
+    and is set aside when the worker exits.
+    """
     if (note_end := request.raftkv_note_end) is not None and (has_result or not state.should_terminate):
         request.raftkv_note_end = None
         note_end()

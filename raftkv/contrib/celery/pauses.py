@@ -24,11 +24,13 @@ class Pauses:
     def is_paused(self, queue: str, taken_at: float) -> bool:
         """Whether the queue was found paused after a job was taken from it. Safe from any thread.
 
-        An earlier pause has ended, since the cluster has handed out the job."""
+        A pause that was seen before the take must have ended, or the cluster would not have delivered the job.
+        """
         return self._paused_at.get(queue, taken_at) > taken_at
 
     async def read(self, client: AsyncClient, queues: Collection[str]) -> None:
-        """Read the pauses of these queues. A read that fails changes nothing, so an outage is no pause."""
+        """Read the pauses of these queues.
+        A read that fails changes nothing, so an outage does not count as a pause."""
         began = time.monotonic()
         with suppress(Error):
             values = await client.get_many([self._key_of(name).encode() + PAUSE for name in queues]) if queues else []

@@ -50,12 +50,16 @@ _SWITCH_S: Final = 1.0
 """How long a worker waits for its acknowledgements before it leaves a test's cluster."""
 _MAX_HELD: Final = 256
 """Once the worker holds this many jobs, it returns further tasks with a countdown to their queue, with a delay until
-they are nearly due. Celery would prefetch any number of them, and each has a lease to renew."""
+they are nearly due. Otherwise Celery would prefetch any number of such tasks, and the worker would have to renew a
+lease for each.
+"""
 _MAX_UNCONFIRMED: Final = 10_000
 """The most entries in `Receiver._unconfirmed`. If another worker takes one of those jobs, only this limit ever removes
 the job's entry."""
 _RELEASED_DELAY_S: Final = 2
-"""The delay with which a worker returns a job that an operator has taken from it, so that another worker gets it."""
+"""If a worker takes a job again after an operator's RELEASE, it returns the job with this delay, so that another worker
+gets it.
+"""
 
 
 @dataclass(eq=False)
@@ -78,9 +82,9 @@ class Delivery:
     """Whether an operator has taken the job from this worker with RELEASE."""
     reporter: Reporter | None = None
     started: StartedJob | None = None
-    """Set once the job's mark as started is being sent."""
+    """Set once the request that marks the job as started is being sent."""
     has_ended: bool = False
-    """Whether a task that Celery has acknowledged at its start has ended."""
+    """Whether the task has ended. Set only for a task that Celery acknowledged at its start."""
 
     def activity(self) -> Activity | None:
         """Return what the worker is doing with the task; None until Celery has received it."""
@@ -105,8 +109,9 @@ class Delivery:
 
 
 class Receiver:
-    """Takes and settles jobs in an event loop of its own. The connection's thread calls the plain methods, and hands
-    the coroutines to `run` or `start`."""
+    """Takes and settles jobs in an event loop of its own. The connection's thread calls the plain methods, and passes
+    the coroutines to `run` or `start`.
+    """
 
     def __init__(self, broker: Broker, ttl: float, max_attempts: int | None = None) -> None:
         self._broker = broker
@@ -138,7 +143,7 @@ class Receiver:
         self.start(self._follow_pauses())
 
     async def _connect(self) -> AsyncClient:
-        __traceback_hide__ = True  # from error reports, since the options may have the URL's password
+        __traceback_hide__ = True  # hide this frame from error reports, since the options may contain the password
         settings = client_settings(self._broker.url, self._broker.options)
         url, options = redirected(self.test and self.test[0], *settings)
         return AsyncClient(url, **options)
@@ -201,8 +206,9 @@ class Receiver:
         self._dispatcher.defer(send, len(self._held))
 
     def acknowledge_early(self, tag: str) -> Callable[[], None] | None:
-        """Make sure with the next batch that a task never runs again by itself. Returns the function to call when the
-        task has ended, also after `close`; None if the message has no job."""
+        """Mark the task's job as started with the next batch, so that it is never redelivered. Returns the function to
+        call when the task has ended, which also works after `close`. Returns None if the message has no job.
+        """
         if (delivery := self._held.get(tag)) is None:
             return None
         self._dispatcher.defer(partial(self._send_start, delivery), len(self._held))
@@ -224,7 +230,7 @@ class Receiver:
         def send() -> bool:
             if self._held.get(delivery.tag) is delivery:
                 self._send_settlement(self._held.pop(delivery.tag), True)
-            return False  # the job has made room for another one at its start
+            return False  # the job's slot was already freed when it started
 
         delivery.has_ended = True
         with suppress(RuntimeError):  # the loop is closed
@@ -244,13 +250,14 @@ class Receiver:
             delivery.failure = delivery.failure or failure
 
     def set_reporter(self, tag: str, reporter: Reporter) -> None:
-        """Set the source of what the renewals of a job's lease report to the leader."""
+        """Set the function whose result each renewal of the job's lease reports to the leader."""
         if delivery := self._held.get(tag):
             delivery.reporter = reporter
 
     def may_begin(self, tag: str) -> bool:
-        """Whether it is certain that no other worker has the job, and its queue is neither paused nor refusing a
-        settlement."""
+        """Whether the task may start: this worker certainly still holds the job, its queue is not paused, and the
+        cluster is not refusing a settlement for that queue.
+        """
         delivery = self._held.get(tag)
         if delivery is None or self._pauses.is_paused(delivery.queue, delivery.arrived_at):
             return False
@@ -307,7 +314,8 @@ class Receiver:
     async def _take_again(self, delivery: Delivery, job: AsyncJob[bytes], value: bytes | None) -> str | None:
         """Handle a job whose id this worker has held and lost. Returns a delivery tag if its task has to run again.
 
-        A job that was put after the earlier take is a new one: an operator has cancelled and retried it."""
+        If the job was put after the earlier take, an operator has cancelled and retried it, so it counts as a new job.
+        """
         tag = usual_tag = f"{delivery.queue}/{job.id}"
         if (entry := await _retry(partial(self._client.entry, job.key_under(JOBS)))) is None:
             self._send_settlement(delivery, False, False)
@@ -327,7 +335,7 @@ class Receiver:
         elif first:  # the lease was lost, but Celery still has the first delivery
             first.job = job
             job.ticket.report_with(first.activity)
-            if first.started:  # the mark has come too late for the former hold
+            if first.started:  # the former hold ended before the job was marked as started
                 self._send_start(first)
         elif done_in and done_in == delivery.cluster_id and put_at <= done_token:
             delivery.payload = json.loads(value or "{}")
@@ -422,7 +430,7 @@ class Receiver:
                     if event.key in keys and event.value and (value := await self._read_message("", event.value)):
                         inbox.append(Delivery(name, json.loads(value)))
                         self.wake_connection()
-            except Error as error:  # the worker was cut off for long, or the cluster was restored
+            except Error as error:  # a long network partition, or the cluster was restored
                 if is_outage(error) or isinstance(error, Compacted):
                     LOG.warning("raftkv: broadcasts of %s may have been missed: %s", exchange, error)
                 elif error.code == "RESOURCE_EXHAUSTED":  # too many watches; the worker can still run tasks

@@ -101,7 +101,7 @@ def _cancel_queue(cancel: Callable[[Any, str], None]) -> Callable[[Any, str], No
 
 
 def _resolved(consumer: Any, name: str) -> str:
-    """Return the name of a queue for which `name` may be an alias."""
+    """Return the queue's real name if `name` is an alias, and otherwise `name`."""
     queue = consumer.app.amqp.queues.aliases.get(name)
     return name if queue is None else str(queue.name)
 

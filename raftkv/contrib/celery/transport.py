@@ -69,7 +69,7 @@ class Channel(virtual.Channel):
     supports_fanout = True
     do_restore = False  # a job stays in its queue until it is acknowledged
 
-    # These options mean what they mean with Redis, and have its defaults.
+    # These options have the same meaning and defaults as in the Redis transport.
     from_transport_options = (*virtual.Channel.from_transport_options, "priority_steps", "queue_order_strategy")
     priority_steps = (0, 3, 6, 9)
     queue_order_strategy = "round_robin"
@@ -318,7 +318,7 @@ class Channel(virtual.Channel):
         return capacity if self._free_slots is None else min(capacity, self._free_slots())
 
     def _inbox_capacity(self, queue: str) -> float:
-        # Count in the order in which a message moves, so that the receiver's thread can't miss one.
+        # Count the inbox first. Messages move from there to the unacknowledged ones, so this order misses none.
         waiting = len(self._inbox)
         # Without prefetching, the message that is on its way to Celery needs a slot too.
         extra = self._transport.receiver.extra_prefetch if self._free_slots is None else -self._is_delivering

@@ -17,28 +17,34 @@ from raftkv.client.internal import limits_of
 _FULL: Final = 0.75
 """The fraction of the store's limit from which the cache adds no entry."""
 _ALLOWANCE: Final = 1 / 1024
-"""As a fraction of the store's limit. Even 256 processes that use theirs at once do not fill the last quarter."""
+"""A process's allowance, as a fraction of the store's limit. Even 256 processes that use theirs at once can't overflow
+the last quarter.
+"""
 _CHECK_S: Final = 0.2
 _CHECK_QUOTA_S: Final = 60.0
 _OVERHEAD_BYTES: Final = 256
-"""At least what the store counts for an entry besides its key and value."""
+"""An upper bound of the store's overhead for an entry, besides its key and value."""
 
 
 @dataclass(slots=True)
 class _Allowance:
     free_bytes: float
-    """What is left up to the three quarters."""
+    """The bytes that remain until the store reaches `_FULL`."""
     bytes_left: float
     """What this process may add before it asks again."""
     expires_at: float
 
 
 _allowances: Final[WeakKeyDictionary[Client, dict[str, _Allowance]]] = WeakKeyDictionary()
-"""For each prefix. They are kept for each client, since Django creates a backend for each thread or request."""
+"""The allowances by client and prefix. The backend can't hold them, since Django creates one for each thread or
+request.
+"""
 
 
 def admit(client: Client, prefix: str, sizes: list[int]) -> list[bool]:
-    """Return whether the cache with this prefix may add each of the entries whose key and value have these sizes."""
+    """Return, for each entry, whether the cache with this prefix may add it. `sizes` has the bytes of each entry's key
+    and value.
+    """
     sizes = [size + _OVERHEAD_BYTES for size in sizes]
     allowances = _allowances.setdefault(client, {})
     allowance = allowances.get(prefix)

@@ -51,8 +51,9 @@ _LONGEST_DELAY_S: Final = 3600
 """The longest delay of a job, after which a worker checks `run_after` again. A delay alone could end too late, since
 the cluster may not count the whole time of an outage."""
 _PADDING: Final = " " * 512
-"""Spaces that follow a new record. Recording the task's end then needs no further space, and so works in a full
-store."""
+"""Padding after a new record. The final record can then replace it without more space, which works even in a full
+store.
+"""
 
 
 class Stop(Protocol):
@@ -218,7 +219,7 @@ class TaskBackend(BaseTaskBackend):
                 if error.code not in ("RESOURCE_EXHAUSTED", "INVALID_ARGUMENT"):
                     raise
         if reason := run(record, has_attempts):
-            # A worker with other code may be able to run the task, so it gets back its status and its attempts.
+            # A worker with other code may be able to run the task, so restore the task's status and attempts.
             if (current := self._client.entry(entry.key)) and not json.loads(current.value)["finished_at"]:
                 self._client.transaction([job, Unchanged(current)], Put(entry.key, entry.value), reserve=1)
             job.fail(reason)

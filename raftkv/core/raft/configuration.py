@@ -40,7 +40,7 @@ def encode_configuration(configuration: Configuration) -> bytes:
         kind = "voter" if member in configuration.voters else "learner"
         incarnation = f"/{configuration.incarnations[member].hex()}" if member in configuration.incarnations else ""
         if member in configuration.held:
-            incarnation = "/"  # an empty incarnation marks a held learner
+            incarnation = "/"  # an empty incarnation marks a learner that is not promoted automatically
         address = configuration.addresses.get(member, "")
         lines.append(f"{member} {kind} {configuration.joined.get(member, 0)}{incarnation} {address}")
     return "\n".join(lines).encode()
@@ -225,7 +225,7 @@ def _added(configuration: Configuration, member: int, address: str, is_held: boo
 def differences(old: Configuration, new: Configuration) -> dict[str, list[int]]:
     """Return the members that an entry changes, by the kind of change. Kinds without members are left out.
 
-    If `old` is empty, as at the first entry that a joining member gets, only `members` can be told.
+    If `old` is empty, as at the first entry that a joining member gets, the result has only `members`.
     """
     if not old.members:
         return {"members": sorted(new.members)}

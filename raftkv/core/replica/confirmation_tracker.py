@@ -1,8 +1,9 @@
-"""Decides how a leader gets its reads confirmed (raft/tracker/confirmation.py): whom it asks, and when it gives up.
+"""Decides how a leader gets its reads confirmed (raft/tracker/confirmation.py): which voters it asks, and when it gives
+up.
 
 One ConfirmRequest is open at a time, and it confirms the reads that arrived before it was sent. Later reads share the
 next one. The request goes to as few voters as a quorum needs, the fastest first, and to the others if one is late.
-Whatever goes wrong, the reads get the term 0, and then wait for a round of heartbeats (raft/reads.py).
+After any failure, the reads are returned with the term 0, and fall back to a round of heartbeats (raft/reads.py).
 
 This module has no I/O, threads or clock. Its driver supplies the links, the time and the responses, from one thread
 that need not hold the replica's lock.
@@ -20,10 +21,11 @@ LATE_S: Final = 0.002
 GIVE_UP_HEARTBEATS: Final = 2
 """Once all voters are asked, the reads wait for this many heartbeat intervals plus twice the round trip."""
 RACE_S: Final = 0.1
-"""All voters are asked this often, to find the fastest."""
+"""The interval at which a request goes to all voters, to find the fastest."""
 BACK_OFF_S: Final = 1.0
 """After a request has timed out, heartbeats confirm the reads for this long, or until a voter responds or connects.
-Only ConfirmStream may be broken, and then each read would first wait for the timeout."""
+Otherwise, if ConfirmStream alone is broken, each read would first wait for the timeout.
+"""
 
 
 class _OpenRequest:
@@ -43,9 +45,9 @@ class _OpenRequest:
 
 
 class ConfirmationTracker[Read]:
-    """The reads that wait for a confirmation. A `Read` is whatever the driver needs to go on with one.
+    """The reads that wait for a confirmation. A `Read` is whatever the driver needs to resume one.
 
-    The driver passes in all that has arrived, and calls `advance` whenever `deadline()` has come.
+    The driver passes in new reads and responses, and calls `advance` whenever `deadline()` has come.
     """
 
     def __init__(self, raft: Member, send: Callable[[int, int], None], last_number: int = 0) -> None:
@@ -79,8 +81,9 @@ class ConfirmationTracker[Read]:
             request.awaited = [other for other in request.awaited if other != peer]
 
     def add(self, read: Read) -> bool:
-        """Let a read wait until `advance` returns it. Returns False, and does nothing, if this member does not serve or
-        has too few links."""
+        """Queue a read until `advance` returns it. Returns False, and does nothing, if this member does not serve or
+        has too few links.
+        """
         quorum = self._raft.read_quorum
         if quorum is None or (not self._waiting and len(self._candidates(quorum)) < quorum.needed):
             return False
@@ -106,10 +109,11 @@ class ConfirmationTracker[Read]:
         return request.deadline if can_wait else -math.inf
 
     def advance(self, now: float) -> list[tuple[list[Read], int]]:
-        """Send the requests that are due. Returns the reads that wait no longer, in the order of their arrival, in
-        groups with their `Query.confirmed_in`.
+        """Send the requests that are due. Returns the reads that are confirmed or have failed, in the order of their
+        arrival. Each group comes with its term for `Query.confirmed_in`.
 
-        The next request is sent before this returns, so the voters work while the driver serves the reads."""
+        The next request is sent before this returns, so the voters work while the driver serves the reads.
+        """
         settled: list[tuple[list[Read], int]] = []
         while now >= self.deadline():
             request = self._request
@@ -140,8 +144,11 @@ class ConfirmationTracker[Read]:
         return None
 
     def _pursue(self, request: _OpenRequest, now: float) -> int | None:
-        """Returns the term that the request has confirmed, 0 if it has failed, or None if it is still open."""
-        # The same object shows that this member still leads, which is its own confirmation, and has the same voters.
+        """Advance an open request. Returns the confirmed term, 0 if the request has failed, or None if it is still
+        open.
+        """
+        # If the quorum is the same object, this member still leads, which counts as its own confirmation, and the
+        # voters are unchanged.
         if request.quorum is not self._raft.read_quorum:
             return 0
         if request.missing <= 0:

@@ -60,8 +60,9 @@ from raftkv.core.state.term_starts import TermStarts, with_start
 from raftkv.core.storage.interface import OtherVersion
 
 BEFORE_SETTINGS: Final = TermSettings(cluster_id=b"", max_sessions=0, session_timeout_ms=0, max_unanswered=0)
-"""The settings that are valid until the first ones in the log. They allow no sessions. All members must use the same
-ones, so no later version may change them."""
+"""The settings that apply until the log provides some. They allow no sessions. All members must use the same ones, so
+no later version may change them.
+"""
 
 _POSITIONS_PER_ENTRY: Final = 1 << 16
 """A session's id is the index of the entry that opened it, times this number, plus the operation's position in the
@@ -136,8 +137,7 @@ class StateMachine(Store):
         self.schemes: Schemes = {}
         """Replaced as a whole, so any thread may read it."""
         self.revision_times: RevisionTimes = ()
-        """When some revisions were written, from which the ages of jobs are computed. Kept only while there are
-        jobs."""
+        """The times of sampled revisions, from which the ages of jobs are computed. Kept only while there are jobs."""
         self.largest_bytes = 0
         """The highest `total_bytes` so far. The node lowers it when it returns the memory of a deletion to the system.
         Not part of the replicated state."""
@@ -164,7 +164,7 @@ class StateMachine(Store):
             self.jobs.turns = {}
         before = self.revision
         results = self._apply_operations(entry)
-        if self.jobs.orphans:  # of jobs that have expired outside of an operation
+        if self.jobs.orphans:  # the ordering keys of jobs that have expired outside of an operation
             settle_orders(self)
         if self.quotas.all:
             self.quotas.finish_entry(self)
@@ -396,7 +396,8 @@ class StateMachine(Store):
 
     def _execute(self, codes: bytes, operations: list[Fields], is_checked: bool = False) -> list[Result]:
         if not self.has_renewals and has_any(codes, GUARDED):
-            self._renew_leases(b"")  # without renewals, a snapshot would not say which leases end with their keys
+            # before the first renewals, a snapshot would not record which leases end with their keys
+            self._renew_leases(b"")
         self._delete_overdue(operations)
         before = self.auth
         self.is_checked = is_checked

@@ -1,4 +1,4 @@
-"""Compresses backups with Zstandard, and opens backups of both forms.
+"""Compresses backups with Zstandard, and opens both plain and compressed backups.
 
 A file's first bytes decide its form, never its name. Python can be built without zstd, so only the functions that
 compress or decompress may use the lazy import.
@@ -31,7 +31,7 @@ _MAGIC: Final = re.compile(rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18")
 """The start of a frame, or of a skippable frame, which pzstd writes first (RFC 8878, 3.1)."""
 _MAX_HEADER_BYTES: Final = 18
 _LEVEL: Final = 1
-"""Its window, which a reader needs in memory too, is only 512 KiB."""
+"""This level's window is only 512 KiB, which matters since a reader needs the window in memory too."""
 
 
 def new_compressor() -> ZstdCompressor:

@@ -112,7 +112,7 @@ class ObservedMember(TypedDict):
     lease_duration: float
     """0: this member uses no lease, so a majority confirms each read."""
     lease_reason: str
-    """Why it uses a lease, or none."""
+    """Why the member does or does not use a lease."""
     lease_wait: float
     """How long this new leader still waits for the end of an earlier leader's lease before it commits and serves."""
     election: float | None
@@ -145,7 +145,7 @@ class ObservedEvent(TypedDict):
 
 
 class Traffic(TypedDict):
-    """Messages of one kind from one member to another since the previous moment."""
+    """Messages of one kind from one member to another since the previous observation."""
 
     sender: int
     recipient: int
@@ -163,7 +163,7 @@ class ObservedCluster(TypedDict):
     """A random name of the observing process. If it changes, the numbers of events begin again."""
     time: float
     members: list[ObservedMember]
-    """The members' states. A recording has only those that differ from the previous moment."""
+    """The members' states. A recording has only those that differ from the previous observation."""
     events: list[ObservedEvent]
     """The events after the last one that the caller already has, oldest first."""
     traffic: list[Traffic]

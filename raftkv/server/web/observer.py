@@ -1,4 +1,4 @@
-"""Asks each member for its state and latest events, and merges the responses into an `ObservedCluster` of the cluster.
+"""Asks each member for its state and latest events, and merges the responses into an `ObservedCluster`.
 
 An `Observer` sends each member a few requests per second, regardless of the number of callers of `observe`. It stops
 some seconds after the last call. A member that is slow, paused or dead does not delay the view of the others.
@@ -51,7 +51,9 @@ class _MemberRecord:
     seen_at: float = 0.0
     """When the member was in this state, by the observer's clock."""
     request: ViewRequest = field(default_factory=ViewRequest)
-    """The member's run and its last known event. The message refuses values of a wrong type when they are set."""
+    """The request for the member's view, with its run and its last known event. Protobuf checks the types of these
+    values when they are set.
+    """
     offset: float = 0.0
     """The observer's clock minus the member's."""
     offset_error: float = float("inf")
@@ -178,7 +180,7 @@ class Observer:
                         self._accept(known, json.loads(reply.view), asked_at)
                     else:
                         self._fail(known, TOO_OLD)
-                except Exception as error:  # the view may have any form, and must not stop the node that shows it
+                except Exception as error:  # a malformed view must not crash the node that shows it
                     known.member = before
                     self._fail(known, f"its response cannot be read: {error!r}")
                 self._changed.notify_all()

@@ -43,8 +43,9 @@ class DefaultDirectory:
             )
 
     def remember(self, used: str | Path) -> None:
-        """Record this directory if the node uses it, also by the option that `check` advises, and if the state folder
-        can be written. Call this once the node runs, so that a failed start replaces no record."""
+        """Record this directory if it is the one in use, whether by default or through --data-dir. Write errors are
+        ignored. Call this once the node runs, so that a failed start replaces no record.
+        """
         if Path(used) != self._path:
             return
         with suppress(OSError, RuntimeError, StorageError):

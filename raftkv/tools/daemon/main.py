@@ -257,7 +257,7 @@ def _exit_status(status: int, node_log: TextLog) -> int:
 def _check(program: NodeProgram, start: Start) -> int:
     """Handle --check. Raises ConfigError or StorageError."""
     check_start(start)
-    # Only the other founders know whether the cluster exists, and --check asks nobody.
+    # Only the other founders know whether the cluster exists, and --check does not contact them.
     refusal = unused_password.founding_refusal(start)
     if refusal and len(start.founders or ()) == 1:
         raise ConfigError(refusal)
@@ -442,7 +442,7 @@ class _ReplayProgress:
 
 def _fail(node_log: TextLog, may_restart: bool, error: BaseException) -> NoReturn:
     """End the process after an exception in any thread: say why on stderr, and exit."""
-    _FAILING.acquire()  # and never released: only the first error is printed
+    _FAILING.acquire()  # never released, so that only the first error is printed
     try:
         if isinstance(error, Misplaced | MustRestart):
             if may_restart and CAN_RESTART:
@@ -468,6 +468,7 @@ def _fail(node_log: TextLog, may_restart: bool, error: BaseException) -> NoRetur
 
 
 def _status_after(error: BaseException) -> int:
-    """Return the exit status after an error. The systemd unit restarts a node after 1, but not after 2: nodes that all
-    restart without their data would found a new cluster."""
+    """Return the exit status after an error. The systemd unit restarts a node after 1, but not after 2: if all nodes
+    restarted without their data, they would bootstrap a new cluster.
+    """
     return 2 if isinstance(error, DirectoryMoved) and not error.has_identity else 1

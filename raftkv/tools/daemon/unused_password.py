@@ -1,7 +1,8 @@
-"""Handles a node that is given RAFTKV_PASSWORD, as the images of other databases expect.
+"""Handles a node that is started with RAFTKV_PASSWORD, as users of other databases' container images tend to do.
 
-Only clients read that variable, so a new cluster would serve without a password. Such a node founds no cluster that
-other machines can reach. In a cluster that exists it only warns, since a refusal would be an outage.
+Only clients read that variable, so a new cluster would serve without a password. So such a node refuses to bootstrap a
+cluster that other machines can reach. In an existing cluster it only warns, since refusing to start would cause an
+outage.
 """
 
 import logging
@@ -26,8 +27,9 @@ _CHECK_S: Final = 1.0
 
 
 def forbid_founding(start: Start, place: Place) -> Start:
-    """Return the start of a node that founds no cluster later either, if it has a password that forbids that. Raises
-    ConfigError or CannotJoin if the node is about to found one."""
+    """Return `start`, changed so that the node can only join a cluster if `founding_refusal` applies. Raises
+    ConfigError or CannotJoin if the node is about to found one.
+    """
     if not (refusal := founding_refusal(start)):
         return start
     if place.action is not Action.FOUND:
@@ -39,8 +41,9 @@ def forbid_founding(start: Start, place: Place) -> Start:
 
 
 def founding_refusal(start: Start) -> str:
-    """Return why this empty founder may not found a cluster; empty if it may, or is no empty founder. Raises
-    ConfigError."""
+    """Return why this node may not bootstrap a cluster, or "" if it may. Only a founder without data is ever refused.
+    Raises ConfigError.
+    """
     variable = _variable()
     if not variable or start.founders is None or start.config.founding == "init" or _is_on_loopback(start):
         return ""
@@ -72,8 +75,9 @@ def _variable() -> str:
 
 
 def _is_on_loopback(start: Start) -> bool:
-    """Whether all founders are on loopback, and this node serves keys nowhere else. A node in a container often has the
-    address localhost, but listens on all addresses."""
+    """Whether all founders are on loopback, and this node serves clients only on loopback. A node in a container often
+    has the address localhost, but listens on all addresses.
+    """
     founders = start.founders or {}
     ports = plan_ports(start.config, founders.get(start.id, ""))
     listened = [each.address for each, port in ports if port.audience is not Audience.MONITORING and not each.is_unix]

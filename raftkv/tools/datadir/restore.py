@@ -10,10 +10,10 @@ The files are written to a subdirectory of the named directory, and then moved u
 subdirectory but no file `identity`, so a crash does no harm.
 
 All members of a restored cluster must be created from the same backup and the same list of members. To check this, the
-cluster's id has a checksum that includes both (protocol/cluster_ids.py). The first restore makes the id. The others get
-it from the user (--cluster-id) or over the network (id_exchange.py), and refuse a backup or list that does not match
-the checksum. The id can't be a hash alone: a second restore of the same file would have the same one, and a member left
-over from the first would be taken for one of the second.
+cluster's id contains a checksum of both (protocol/cluster_ids.py). The first member to be restored generates the id.
+The others get it from the user (--cluster-id) or over the network (id_exchange.py), and refuse a backup or list that
+does not match the checksum. The id also has a random part. Otherwise a second restore of the same file would get the
+same id, and accept members that are left over from the first.
 """
 
 import hmac
@@ -74,8 +74,9 @@ _WRAPPERS: Final = {
     b"\x28\xb5\x2f\xfd": "zstd",
     b"age-encryption.org/": "age",
 }
-"""The first bytes of a backup that was piped through one of these programs. Such a file must not be reported as
-damaged. zstd is here for a file that was compressed twice."""
+"""The first bytes of a backup that was packed with one of these programs. Such a file must not be reported as damaged.
+zstd is here for a file that was compressed twice.
+"""
 
 UNFINISHED: Final = "unfinished-restore"
 IS_COPY: Final = (
@@ -123,8 +124,9 @@ class Survivor:
 
 
 def memory_warning(path: str) -> str:
-    """Say if loading this backup may exhaust the memory; otherwise return an empty text. A file that is no intact
-    backup gets no warning, since `read_backup` says what is wrong with it."""
+    """Return a warning if loading this backup may exhaust the memory, and otherwise "". A damaged file gets no warning,
+    since `read_backup` says what is wrong with it.
+    """
     memory = measure_memory()
     budget = peak_budget(memory)
     with suppress(StorageError, ImportError), opened_backup(path) as file:
@@ -161,10 +163,10 @@ def read_backup(path: str, progress: Progress, fingerprint: bytes = b"") -> Back
             meta, state = decode(file)  # before the hash, so that a wrong, large file is refused at once
             fingerprint = fingerprint or _hash(file, progress)
             return Backup(state, fingerprint, configuration=configuration_of(meta, NO_MEMBERS))
-        if isinstance(file, CompressedBackup):  # etcd's pages can't be read in order
+        if isinstance(file, CompressedBackup):  # etcd's database needs random access, which a compressed file lacks
             raise _must_unpack(path, "zstd")
         fingerprint = fingerprint or _hash(file, progress)
-        # All members need the same key for tokens, and only those who have the file may know it.
+        # All members need the same key for tokens, and it must be secret, so derive it from the file's hash.
         token_key = blake2b(fingerprint, digest_size=32, person=b"token key").digest()
         state, warnings = read_database(file, full_settings(NodeConfig(), b""), token_key, progress)
     return Backup(state, fingerprint, True, [*warnings, *_above_default_limits(state)])
@@ -368,8 +370,9 @@ def bumped(state: FrozenState, bump: int) -> FrozenState:
 def fingerprint_of(backup: Backup, bump: int) -> bytes:
     """Identify the state that the members of a restored cluster begin with.
 
-    It has to cover every change that a restore makes to the backup. A release that would write another state, as 2.0.0
-    does by keeping the key for tokens, then refuses the cluster's id, and the members can't diverge.
+    The fingerprint must cover every change that a restore makes to the backup. For example, 2.0.0 keeps the key for
+    tokens, and so would write a different state. It computes a different fingerprint and refuses the cluster's id, so
+    the members can't diverge.
     """
     of_bump = b"+%d " % bump if bump else b""
     of_key = b"new token key " if backup.state.auth.token_key else b""

@@ -1,4 +1,6 @@
-"""Checks the applications: their queues and locks. No finding fails DOCTOR, since a long task is legitimate."""
+"""Checks the applications' queues and locks. These findings never make DOCTOR fail, since a task may legitimately take
+long.
+"""
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -20,7 +22,7 @@ from raftkv.wire import raft_pb2 as wire
 _LONG_MS: Final = 60_000
 _MANY_ATTEMPTS: Final = 5
 _BLOCKING_ATTEMPTS: Final = 3
-"""A job that blocks others is reported after fewer attempts."""
+"""The attempts after which a job that blocks its ordering key is reported. Other jobs are reported later."""
 _COUNTED_HOLDS: Final = 100
 """The most holds of one queue that a leader lists."""
 _IF_HUNG: Final = "If that is unusually long, inspect this process, and stop it if it hangs"
@@ -116,7 +118,7 @@ def _is_blocked(queue: wire.QueuesResponse.Queue) -> bool:
     if first.attempts >= _BLOCKING_ATTEMPTS:
         return True
     if first.state == wire.JobsResponse.DELAYED:
-        # A long backoff is reported at once. A delay that the job was put with is deliberate.
+        # A long backoff is reported at once. The delay of a job without attempts comes from `put`, and is deliberate.
         return blockage.waited_ms + (first.due_ms if first.attempts else 0) >= _LONG_MS
     has_free_jobs = queue.ready or queue.health.is_at_limit
     return first.state == wire.JobsResponse.RUNNING and not has_free_jobs and blockage.waited_ms >= _LONG_MS

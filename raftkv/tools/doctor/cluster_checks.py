@@ -64,7 +64,7 @@ def _missing_founders(view: ExaminedCluster) -> list[int]:
 
 
 def check_majority(view: ExaminedCluster) -> Iterator[Finding]:
-    """Whether a majority responds, and whether there would still be one if another member failed."""
+    """Report if no majority responds, or if the failure of one more member would lose the majority."""
     full = [
         member for member in view.silent if member.failure.kind in AT_LIMIT
     ]  # these members run, and `check_admission` reports them
@@ -125,7 +125,7 @@ def check_majority(view: ExaminedCluster) -> Iterator[Finding]:
 
 
 def check_reach(view: ExaminedCluster) -> Iterator[Finding]:
-    """Members that run, but that this program can't reach at their addresses."""
+    """Report members that are running, but that this program can't reach at their addresses."""
     hidden = view.out_of_reach
     relayed = [member for member in view.responding if member.relayed_by]
     if hidden and all(member.failure.kind in AT_LIMIT for member in view.silent):
@@ -245,7 +245,7 @@ def check_addresses(view: ExaminedCluster) -> Iterator[Finding]:
 
 
 def check_connections(view: ExaminedCluster) -> Iterator[Finding]:
-    """Members that respond to this program, but do not respond to the leader."""
+    """Report members that respond to this program, but not to the leader."""
     for member in view.responding:
         if member.is_stalled or view.newest.is_stalled:  # the disk is the cause
             continue

@@ -1,6 +1,7 @@
-"""Encodes a run as text for a link: JSON, compressed by zlib, whose checksum shows damage, in URL-safe Base64.
+"""Encodes a run for a link, as JSON that is compressed with zlib and encoded in URL-safe Base64.
 
-A link comes from a stranger. It holds only numbers and the actions of actions.py, within limits of size and time.
+zlib's checksum detects a damaged link. A link is untrusted input, so it may hold only numbers and the actions of
+actions.py, within limits of size and time.
 """
 
 import base64

@@ -1,7 +1,7 @@
 """The state that the playground's page shows, and the actions that the page may request.
 
-The learner's clock drives virtual time, which advances only while the page polls. To go back in time, the session plays
-the run again from its beginning.
+Virtual time follows the user's real clock, but advances only while the page polls. To go back in time, the session
+plays the run again from its beginning.
 """
 
 import os
@@ -36,7 +36,7 @@ _ACTIONS: Final[Signatures] = {
 }
 """All actions of the page. Each one that is not in RECORDED is a method of the session, with a leading underscore."""
 _SEED: Final = 2
-"""The seed is the same for every learner, so that a class sees the same lesson."""
+"""The seed is fixed, so that all students in a class see the same lesson."""
 _DEPARTED: Final = "You have changed this run, so the lesson's text may no longer fit what the nodes do."
 _MAX_JUMP_MS: Final = 30_000
 _MAX_PERCENT: Final = 100_000
@@ -48,7 +48,7 @@ _ACTION_COST: Final = 50
 
 
 class PlaygroundSession:
-    """One learner's run, with its controls for time. Only one thread may call the methods."""
+    """One user's simulation, with controls to pause and rewind it. Only one thread may call the methods."""
 
     def __init__(self, size: int = SIZE, clock: Callable[[], float] = time.monotonic) -> None:
         self._size = size
@@ -65,7 +65,7 @@ class PlaygroundSession:
         self._replay(script, time_ms)
 
     def _replay(self, script: Script, time_ms: int) -> None:
-        """Play the present cluster again from its beginning. The slider keeps its end."""
+        """Replay the current cluster from its beginning. The range of the time slider does not change."""
         self._run = Run(script)
         self._name = os.urandom(8).hex()
         self._target_ms = time_ms
@@ -249,7 +249,7 @@ class PlaygroundSession:
         self._percent = percent
 
     def _next(self) -> None:
-        """Go on until a message is sent or arrives, and freeze."""
+        """Run until a message is sent or delivered, and then pause."""
         run = self._run
         network = self._run.cluster.network
         before = network.under_way()

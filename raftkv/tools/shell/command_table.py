@@ -126,7 +126,7 @@ def _set(client: Client, key: bytes, value: bytes) -> str:
     return "OK"
 
 
-# The table names these three instead of what they call, so that the other commands do not resolve the lazy imports.
+# These three wrappers keep the table from resolving lazy imports that the other commands do not need.
 def _doctor(client: Client, **options: Any) -> Value:
     return diagnose(client, **options)
 
@@ -642,7 +642,7 @@ _WITHOUT_COMMAND: Final = {
 
 def find(name: str) -> Command | None:
     name = name.upper()
-    if name == "MEMBERS":  # the scripts that 2.0.0 has installed on the machines use this name
+    if name == "MEMBERS":  # scripts that 2.0.0 installed on the machines still use this name
         return _MEMBER_ACTIONS["LIST"]
     return COMMANDS.get(_OTHER_NAMES.get(name, name))
 
@@ -766,7 +766,7 @@ def unknown(name: str, may_be_address: bool = False) -> str:
     """Return the error text for an unknown command, with a hint: a similar command, what to do instead, or HELP."""
     if name.lower() in TOOLS:
         return _about_tool(name.lower())
-    upper = name[:100].upper()  # `get_close_matches` takes 40 bytes for each character of a wrong file's line
+    upper = name[:100].upper()  # truncate, since `get_close_matches` needs 40 bytes for each character
     usages = {each: command.short_usage for each, command in COMMANDS.items()}
     usages |= {each.name: each.short_usage for each in _MEMBER_ACTIONS.values()}
     usages |= {each.upper(): f"raftkv {tool.usage}" for each, tool in TOOLS.items()}

@@ -476,4 +476,4 @@ DETAILS: Final[Mapping[str, Details]] = {
         "The input may be encoded in UTF-8 or UTF-16, with any line endings.",
     ],
 }
-"""A command's name -> the rest of its help. A command that its summary describes in full has no entry."""
+"""The detailed help of each command, by name. A command has no entry if its summary suffices."""

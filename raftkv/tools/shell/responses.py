@@ -123,7 +123,7 @@ class QueueRow(NamedTuple):
     holds: list[HeldJob]
     """The jobs that workers hold. They are listed only if the command names the queue."""
     reserved: int
-    """How many of the `running` jobs only wait in their workers."""
+    """How many of the `running` jobs are prefetched, but not started."""
     is_paused: bool = False
     running_limit: int | None = None
     rate_limit: float | None = None
@@ -152,8 +152,9 @@ class ClientList(NamedTuple):
     """The result of CLIENTS."""
 
     clients: list[ClientRow]
-    """The busiest processes of all programs, and the processes that were denied access. Only the JSON output has this
-    list."""
+    """The busiest processes across all programs, and the processes that were denied access. Only the JSON output has
+    this list.
+    """
     more_clients: int
     keys: list[BusyKey]
     missing: list[str]
@@ -259,7 +260,7 @@ class TextPrinter:
         self._write(to_bytes(f"ERROR {error.code}: {' '.join(str(error).split())}\n"))
 
     def value_of_failure(self, value: Value, error: Error) -> None:
-        """Write only the value, since it shows the failure."""
+        """Write the value of a failed command. The error is omitted, since the value shows the failure."""
         self.value(value)
 
     def _write(self, data: bytes) -> None:
@@ -588,6 +589,7 @@ def has_reader(out: TextIO) -> bool:
 
 
 def _awaited(rows: list[NodeStatus]) -> str:
-    """Say which unreachable members a cluster without a leader waits for, while some members have no vote."""
+    """Return a hint that names the unreachable members to start, for a cluster that can't elect a leader
+    without them."""
     silent = " or ".join(f"member {row.id} ({row.address})" for row in rows if row.role == "unreachable")
     return f"the cluster waits for {silent}: start it" if silent else "DOCTOR says what to do"

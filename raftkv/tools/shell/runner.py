@@ -40,8 +40,9 @@ _NOT_WAITING: Final = ("STATUS", "TOP", "DOCTOR", "HELP", "EXIT")
 _WITH_PROGRESS: Final = ("BACKUP", "DELPREFIX", "DISCARD", "IMPORT", "RETRY")
 """Commands that show their own progress before they respond."""
 _WRITES_DATA: Final = re.compile(r"\s*(EXPORT\b|BACKUP\s(.*--stdout|\s*(-|/dev/stdout)\s*$))", re.IGNORECASE)
-"""Matches a command whose output the user saves as data. It lets the errors go to stderr even if the line cannot be
-parsed."""
+"""Matches a command whose output the user saves as data. Its errors go to stderr, and a pattern recognizes it even if
+the line cannot be parsed.
+"""
 _INTERRUPTED_S: Final = 1.0
 """How long to wait until an interrupted call fails with its own error, which says whether the write may have been
 applied. Nearly always it fails at once, because its client is being closed."""
@@ -130,7 +131,7 @@ class Shell:
                 meanwhile()
                 self._lab = find_lab(self._client)
                 if self._lab is not None:
-                    self._replace_client()  # ends its call, which would search for a real leader until the timeout
+                    self._replace_client()  # abort its call, which would search for a real leader until the timeout
 
         run = partial(request.command.run, **request.options)
         if request.command.name == "HELP" and self._lab is None:

@@ -1,4 +1,4 @@
-"""Elections among programs, not Raft's: one of several programs leads, and all can see which one.
+"""Leader election for applications (not Raft's own): one of several programs leads, and all can see which one.
 
 They are compatible with the elections of etcd's Go package `concurrency` and of `etcdctl elect`. The candidates wait in
 a queue, as for a lock: each creates a key that holds its value, and the candidate with the oldest key leads.
@@ -73,7 +73,7 @@ class AsyncElection(AsyncHolding):
         return self
 
     def begin_block(self) -> None:
-        if self._wait_queue.held() is None:  # a leadership that has ended before the block does not concern it
+        if self._wait_queue.held() is None:  # ignore a leadership that ended before the block
             self._latest = None
             self._stop_guarding()
         if self._blocks is not None:
@@ -85,7 +85,7 @@ class AsyncElection(AsyncHolding):
         return self._resign_if_leading()
 
     async def _resign_if_leading(self) -> None:
-        """Raises NotHeld if the latest leadership was lost."""
+        """Resign if this program leads. Raises NotHeld if the latest leadership was lost."""
         latest = self._latest
         self._latest = None
         with suppress(NotApplied):  # the program does not lead, or the client is closed
@@ -124,7 +124,7 @@ class AsyncElection(AsyncHolding):
         data = as_bytes("value", value)
         ticket = self.holder()
         put = rpc.PutRequest(key=ticket.key, value=data, lease=ticket.lease.id)
-        with unguarded():  # the value belongs to this hold, whatever other locks the caller has
+        with unguarded():  # fenced by this ticket alone, not by the caller's other locks
             await ticket.transact(rpc.RequestOp(request_put=put))
 
     async def resign(self) -> None:

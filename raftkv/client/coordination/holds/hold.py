@@ -1,14 +1,16 @@
 """Decides what happens to one hold on a lock, a permit, a leadership or a job. It has no I/O, threads or clock.
 
-A client holds these by owning a key that is attached to a lease. tickets.py sends the requests, tells the `Hold` each
-event, and carries out the `Command` that it gets back. docs/maintaining/architecture.md has a diagram of the states.
+A client has a hold while it owns a key that is attached to a lease. tickets.py sends the requests, reports each event
+to the `Hold`, and carries out the `Command` that it gets back. docs/maintaining/architecture.md has a diagram of the
+states.
 
-Interrupts. Each transition is one assignment, and comes before the request that it announces. Each state has a command
-in `_CLEANUPS`, which the background thread carries out if the holder gives up there. So an interrupt or a cancellation
-between any two instructions leaves no key behind.
+Interrupts. Each transition is one assignment, and happens before the corresponding request is sent. Each state has a
+command in `_CLEANUPS`, which the background thread carries out if the holder gives up there. So an interrupt or a
+cancellation between any two instructions leaves no key behind.
 
 Threads. Only the holder changes the state. Other threads report a loss or the client's `close`, and only get a command.
-A loss is no state, since it can happen in all of them: the lease knows it, and the events that depend on it are told.
+A loss can happen in any state, so it is not a state itself: the lease records it, and the methods that depend on it
+take `is_alive`.
 """
 
 from enum import StrEnum, auto
@@ -41,7 +43,7 @@ class State(StrEnum):
     ACKING = auto()
     """The program's own call of `ack` is in flight."""
     ACKING_FINISHED = auto()
-    """An acknowledgement is in flight that has to be completed even if its caller gives up."""
+    """An acknowledgement is in flight, and must be completed even if its caller gives up."""
     RELEASING = auto()
     """A lock's release or a job's return is in flight, or has failed."""
     RELEASED = auto()
@@ -82,9 +84,9 @@ class Command(StrEnum):
     """Keep the lease, which has no key, for the next hold."""
     REVOKE = auto()
     RETURN_UNTRIED = auto()
-    """Return any job that the lease holds, and give it its attempt back."""
+    """Return any job that the lease holds, without counting the attempt."""
     RETURN_TRIED = auto()
-    """Let the job return with its attempt counted."""
+    """Return the job to its queue, and count the attempt."""
     REPEAT_ACK = auto()
     REPEAT_RELEASE = auto()
 
@@ -95,7 +97,7 @@ _COMMITTING: Final = (State.COMMITTING, State.RECOMMITTING)
 _ACKING: Final = (State.ACKING, State.ACKING_FINISHED)
 IN_DOUBT: Final = frozenset({*_COMMITTING, State.IN_DOUBT})
 ACQUIRED: Final = frozenset({*_UNFINISHED, State.FINISHED, *IN_DOUBT})
-"""The program has the hold, which may be lost, and has not begun to release it."""
+"""The states in which the program has the hold and has not begun to release it. The hold may have been lost."""
 
 _TRANSITIONS: Final[dict[Event, dict[State, State]]] = {
     Event.REQUEST: {State.IDLE: State.REQUESTED},
@@ -110,7 +112,7 @@ _TRANSITIONS: Final[dict[Event, dict[State, State]]] = {
     Event.CONFIRMED: dict.fromkeys([*IN_DOUBT, *_ACKING, State.RELEASING], State.RELEASED),
     Event.REJECTED: dict.fromkeys(_ACKING, State.LOST),
 }
-"""An event leaves the states that its row does not name as they are."""
+"""Event -> current state -> next state. An event has no effect in the states that its row omits."""
 
 _CLEANUPS: Final = {
     State.IDLE: Command.KEEP_LEASE,
@@ -133,7 +135,7 @@ _CLEANUPS: Final = {
 
 
 class Hold:
-    """One lease's way from the request for a key to the key's end."""
+    """The state of one lease's hold, from the request for a key until the key is deleted."""
 
     state = State.IDLE
     revision = 0
@@ -145,7 +147,7 @@ class Hold:
 
     def __init__(self) -> None:
         self._claims: list[str] = []
-        """Who has claimed the granted hold, "program" or "close". They may race, and the first one gets it."""
+        """The claims to the granted hold, "program" or "close", in order. The two may race, and the first one wins."""
 
     def handle(self, event: Event) -> None:
         self.state = _TRANSITIONS[event].get(self.state, self.state)
@@ -156,14 +158,16 @@ class Hold:
             self.state = State.GRANTED
 
     def hand_over(self) -> bool:
-        """Give the hold to the program. Returns False if the client's `close` was first."""
+        """Give the hold to the program. Returns False if the client's `close` has claimed it first."""
         self._claims.append("program")
         if self.state is State.GRANTED and self._claims[0] == "program":
             self.state = State.HELD
         return self.state is State.HELD
 
     def finish(self, cluster: object, is_alive: bool) -> None:
-        """The handler has returned. That does not count after a loss: a handler that sees it leaves its work undone."""
+        """Record that the handler has returned. This is ignored after a loss, since the handler may have noticed the
+        loss and stopped early.
+        """
         if is_alive and self.state in _UNFINISHED:
             self._finished_in = cluster
             self.state = State.FINISHED
@@ -179,9 +183,12 @@ class Hold:
         return Command.SEND if self.state in _ACKING else Command.RAISE_LOST
 
     def may_send_ack(self, cluster: object) -> bool:
-        """Whether the acknowledgement may be sent now, also after the lease has run out here: the cluster does not
-        count an outage, and applies it only if it still has the hold. But a restored cluster may have the same hold,
-        and lack what the job has written."""
+        """Whether the acknowledgement may be sent now.
+
+        It may be sent even if the lease has expired by the client's clock: leases do not count down during an outage,
+        and the cluster checks the hold itself. It must not go to a restored cluster, which may have the same hold but
+        lack the job's writes.
+        """
         is_due = self.state in _ACKING or _CLEANUPS[self._latest_state()] is Command.REPEAT_ACK
         return is_due and cluster is not None and cluster is self._finished_in
 
@@ -192,7 +199,9 @@ class Hold:
         return Command.SEND if self.state is State.RELEASING else Command.RAISE_LOST
 
     def end(self) -> Command:
-        """The holder is done, has failed, or was interrupted or cancelled. A repeated call returns the same cleanup."""
+        """End the hold and return its cleanup, after the holder has finished, failed, or been interrupted or cancelled.
+        A repeated call returns the same cleanup.
+        """
         if (state := self.state) is not State.ENDED:
             self._ended_from = state
             self.state = State.ENDED
@@ -201,7 +210,9 @@ class Hold:
     # ---- from any thread ---------------------------------------------------------------------------------------------
 
     def client_closes(self) -> Command:
-        """Return the cleanup. The holder learns of it from its lease, which is no longer alive."""
+        """Return the cleanup for a client that is closing. The holder notices the close because its lease is no longer
+        alive.
+        """
         self._claims.append("close")
         return self.cleanup_at_close()
 

@@ -32,7 +32,8 @@ class AsyncReleasing:
 
     _renewer: LeaseRenewer
     ignored_errors: tuple[type[Error], ...] = ()
-    """The errors that the end of a block does not raise. No Error replaces an exception that has ended the block."""
+    """The errors that are suppressed at the end of a block. If the block itself has raised, every Error is suppressed.
+    """
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         try:
@@ -150,7 +151,7 @@ class AsyncHolding(AsyncReleasing):
 
     def _report_loss(self, loop: asyncio.AbstractEventLoop | None) -> None:
         self.lost.set()
-        with unguarded():  # the holder's own task may have noticed the loss
+        with unguarded():  # this may run inside the holder's `with` block, whose guard the callback must not inherit
             self._renewer.call_back(self._on_lost, loop)
 
     async def take(
@@ -204,7 +205,9 @@ class AsyncHolding(AsyncReleasing):
             await closing(ticket, ticket.release())
 
     def _stop_guarding(self) -> None:
-        """Call this before the ticket is closed, since the next thread or task may then acquire the lock."""
+        """Stop guarding writes. Call this before the ticket is closed, since the next thread or task may then acquire
+        the lock.
+        """
         if self._blocks is not None:
             self._blocks.note_release()
 
@@ -264,8 +267,8 @@ async def closing(ticket: Ticket, last_step: Coroutine[Any, Any, object]) -> Non
 class Releasing[R: AsyncReleasing](Blocking[R]):
     """The base of the blocking objects that are released at the end of a `with` block.
 
-    An interrupt may come before the twin's coroutine has begun, or after it has ended. So these methods count the
-    thread's holds first, and after an exception restore the number that the program expects.
+    An interrupt may come before the coroutine of the async object (`_twin`) has begun, or after it has ended. So these
+    methods count the thread's holds first, and after an exception restore the number that the program expects.
     """
 
     def _acquiring[T](self, acquire: Coroutine[Any, Any, T]) -> T:

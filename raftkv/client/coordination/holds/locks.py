@@ -27,7 +27,9 @@ from raftkv.wire.raft_pb2 import WaitRequest
 
 class LockTicket(Ticket):
     _token = 0
-    """The token of the wait at the leader that the next request begins if the lock is taken; 0: it begins none."""
+    """The token with which the next request registers a wait at the leader if the lock is taken, or 0 if it must not
+    wait.
+    """
 
     def __init__(
         self, renewer: LeaseRenewer, queue: WaitQueue, name: bytes, ttl: int, value: bytes, is_shared: bool = False

@@ -1,4 +1,4 @@
-"""The waits of one call that acquires a lock or a job, with its timeout and its `stop` event."""
+"""Implements the waiting for a call that acquires a lock or a job, subject to its timeout and its `stop` event."""
 
 import math
 from collections.abc import Callable
@@ -23,7 +23,9 @@ _IN_FLIGHT_GRACE_S: Final = 5.0
 _RECHECK_S: Final = 0.05
 """How long an attempt whose timeout is over waits before it checks again whether to give up."""
 POLL_S: Final = 0.1
-"""The interval at which a waiter polls its `stop` event. The kinds of event have no common way to wait."""
+"""The interval at which a waiter polls its `stop` event. Events of threading, multiprocessing and asyncio have no
+common method for waiting.
+"""
 
 
 class Stop(Protocol):
@@ -43,12 +45,16 @@ class AttemptAborted(Exception):
 
 
 class Waiter:
-    """Only the acquiring thread or task waits. Any thread may call `wake`, `is_sent` and `is_known_blocked`."""
+    """The waiting state of one acquisition. Only the acquiring thread or task may wait. Any thread may call `wake`,
+    `is_sent` and `is_known_blocked`.
+    """
 
     is_behind = False
     """Whether the cluster has responded that the lock is held by another client, or that there is no job."""
     is_blocked_locally: Callable[[], bool] | None = None
-    """While other tickets of this client are ahead: whether one of them holds the lock, or `is_known_blocked`."""
+    """Set while this ticket waits behind others of the same client. Returns whether one of those holds the lock or has
+    found it unavailable.
+    """
     _signal: Signal | None = None
     _call: StoreCall | None = None
 
@@ -63,12 +69,13 @@ class Waiter:
         self.is_unlimited = stop is None and timeout == math.inf
 
     def wake(self) -> None:
-        """A waiter creates the signal before it checks its condition, so it misses no call."""
+        """Wake the waiter. No wakeup is lost, since the waiter creates its signal before it checks its condition."""
         if (signal := self._signal) is not None:
             signal.set()
 
     def is_sent(self) -> bool:
-        """Whether a write is in flight that has to be awaited. If it is still unsent, this withdraws it."""
+        """Whether a write is in flight that has to be awaited.
+        A write that has not been sent yet is withdrawn instead."""
         call = self._call
         return self._awaits_writes and call is not None and call.code != CALL and not call.withdraw()
 
@@ -133,8 +140,9 @@ class Waiter:
         return await self._store.finish(call)
 
     def time_left(self) -> float | None:
-        """Return the seconds that the caller may wait before it calls this again; None: no limit. Raises
-        AttemptAborted after the timeout or `stop`, and NotApplied if the client is closed."""
+        """Return the seconds that the caller may wait before it calls this again, or None for no limit. Raises
+        AttemptAborted after the timeout or `stop`, and NotApplied if the client is closed.
+        """
         self._renewer.check_open()
         if self.is_unlimited:
             return None

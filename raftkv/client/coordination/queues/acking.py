@@ -1,7 +1,8 @@
 """Carries out the transactions that acknowledge a job (`Job.acking`).
 
 The job's hold guards both branches. It is added to the conditions, and `otherwise` is nested under a second test of the
-hold. So the transaction's status, which is all that a session remembers, still tells whether `then` was carried out.
+hold. So the transaction's status, which is all that the session keeps for a retry, still shows whether `then` was
+carried out.
 """
 
 from collections.abc import Coroutine, Iterable, Sequence
@@ -60,7 +61,8 @@ def _jobs_in(operations: Sequence[Operation]) -> list[AsyncJob[Any]]:
 
 def _check_new_ids(branch: Sequence[Operation]) -> None:
     """Refuse a new job with the id of one that the branch acknowledges. The put would do nothing, since the id is still
-    in use, and the acknowledgement would then leave neither job."""
+    in use, and the acknowledgement would then delete the only job with that id.
+    """
     acked = {(job.queue, job.id) for job in _jobs_in(branch)}
     for each in branch:
         if isinstance(each, PutJob) and (each.name, each.id) in acked:
@@ -97,14 +99,15 @@ async def _transact_acking(
             job.ticket.end_transaction(None if acked is None else job in acked)
     if outcome is not None:
         return outcome
-    if len(jobs) == 1:  # of several jobs, the lost one is not known
+    if len(jobs) == 1:  # with several jobs, the response does not say which one is lost
         jobs[0].ticket.raise_lost()
     raise NotHeld(f"lost: a job's lease has ended, or the job was deleted; {NOT_DONE}", "FAILED_PRECONDITION")
 
 
 def _is_as_taken(job: AsyncJob[Any]) -> rpc.Compare:
-    """Return the comparison that the job has been neither deleted nor replaced. Its hold outlasts a plain deletion,
-    but the next job of its ordering key may then have run."""
+    """Return the comparison that the job has been neither deleted nor replaced. Checking the hold is not enough: it
+    survives a plain deletion of the job, after which the next job of the ordering key may have run.
+    """
     return rpc.Compare(key=job.key_under(JOBS), target=rpc.Compare.MOD, mod_revision=job.ticket.revision)
 
 
@@ -123,7 +126,7 @@ async def _send(
     while True:
         request, timed = transaction_request(guards, success, [Guarded(holds, failure)] if conditions else ())
         request.compare.extend(unchanged)
-        # Results need no more space than their jobs free, so they alone must not make the transaction wait for space.
+        # A kept result needs no more space than its job frees. So if results are the only puts, use the reserve.
         has_only_results = timed and all(RESULT in put.key for put in puts_in([*request.success, *request.failure]))
         request.reserve = FOR_PINGS if has_only_results else reserve
         response = await transact_guarded(store, tickets, request, timed)
@@ -131,7 +134,8 @@ async def _send(
             return Outcome(request, response)
         if not conditions:
             return None
-        # A response is incomplete only if the first one was lost, and nothing was changed. Then ask again.
+        # The nested response is missing only if this is the session's stored result of a transaction that changed
+        # nothing. Then send the transaction again.
         if response.responses[0].HasField("response_txn"):
             nested = response.responses[0].response_txn
             otherwise = rpc.TxnResponse(header=response.header, responses=nested.responses)

@@ -32,7 +32,7 @@ async def deleting_pieces(
     names = await large_messages(store, queue, part, ids)
     try:
         yield
-    finally:  # a repeated call would not find the pieces of the jobs that are deleted already
+    finally:  # even after a failure, since a retry could not find the pieces of deleted jobs
         await delete_pieces(store, queue, names)
 
 
@@ -90,7 +90,7 @@ async def delete_pieces(store: RemoteStore, queue: bytes, names: Iterable[bytes]
 
 @contextmanager
 def _ignoring_denial() -> Iterator[None]:
-    """The user may have rights for the queue alone, or only the right to delete its failed jobs."""
+    """Suppress PERMISSION_DENIED: the user may have rights only for the queue, or only for its failed jobs."""
     try:
         yield
     except Error as error:

@@ -25,7 +25,7 @@ def group_selector(names: Iterable[str | bytes] | None, prefix: str | bytes | No
     if not (checked := as_bytes("prefix", prefix)):
         raise WrongValue('the prefix of a group must not be empty: give the queues a common one, such as "jobs/"')
     check_parts("a prefix", checked.rpartition(b"/")[0], b".jobs", b".taken")
-    if checked.endswith(b"*"):  # its workers would wait for ever
+    if checked.endswith(b"*"):  # a glob pattern matches no queue, so the workers would wait for ever
         warn_if_pattern(checked)
     return QueuesByPrefix(checked)
 
@@ -48,7 +48,7 @@ class AsyncConsumer[V]:
 
     @property
     def shared(self) -> Jobs[V]:
-        """What the library's own modules need of this queue or group."""
+        """The settings and state of this queue or group, for the library's own modules."""
         return self._jobs
 
     @overload
@@ -164,9 +164,10 @@ class Consumer[A: AsyncConsumer[Any], V](Blocking[A]):
         `work` returns the job, which has used an attempt. It then passes the exception on, even if the handler's
         cleanup fails.
 
-        A job whose worker has died in two attempts in a row, or just before its last attempt, is quarantined: it runs
-        alone. The process's other loops pause for up to 10 seconds, of which the job waits up to 5 for their running
-        jobs. No two such jobs ever run in one process at once. A cancellation or an interrupt is no death.
+        A job is quarantined, so that it runs alone, if its worker has died in two attempts in a row, or in the one
+        before its last. The process's other loops then pause for up to 10 seconds. The job waits up to 5 of these
+        seconds for their running jobs to end. A process never runs two quarantined jobs at once. A cancellation or an
+        interrupt does not count as a death.
 
         With `prefetch`, from 1 to 1000, one request acknowledges and takes up to that many jobs, but only as many as
         the handler finishes in about 20 ms. If the handler then takes longer than 0.2 seconds, the finished jobs are
@@ -176,7 +177,7 @@ class Consumer[A: AsyncConsumer[Any], V](Blocking[A]):
 
         An `AsyncQueue` awaits the handler's result if it is awaitable, and runs each job in a task of its own. If you
         cancel `work`, the handler is cancelled once, and keeps its job until it has cleaned up. The handler is also
-        cancelled when its job is lost, and `work` then goes on. A blocking handler has to look at `job.lost`.
+        cancelled when its job is lost, and `work` then goes on. A blocking handler has to check `job.lost`.
         """
         WorkLoop(self._twin.shared, stop, through_outages, prefetch).run_blocking(handler, self._portal)
 

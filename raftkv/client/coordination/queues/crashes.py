@@ -1,11 +1,11 @@
 """Counts how often in a row a job's worker has died, so that the engine can quarantine the job (quarantine.py).
 
-The cluster counts a job's attempts, but does not say how they have ended. So a job that is retried has a marker: the
-number of the first attempt that no worker is known to have survived. The worker deletes the marker when the handler has
-returned, has failed or was interrupted. A first attempt gets no marker, which would double the cost of every job. It is
-instead presumed to have ended in a crash.
+The cluster counts a job's attempts, but does not say how they have ended. So a retried job has a marker key, which
+holds the number of the first attempt that no worker is known to have survived. The worker deletes the marker when the
+handler has returned, has failed or was interrupted. A first attempt gets no marker, which would double the cost of
+every job. It is instead presumed to have ended in a crash.
 
-A marker is only advisory, so no error about one fails a job.
+A marker is only advisory, so an error while reading or writing one never fails a job.
 """
 
 from contextlib import suppress
@@ -23,11 +23,13 @@ from raftkv.common.system.unpatched_clock import monotonic
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _TTL_S: Final = 7 * 24 * 3600
-"""A marker outlives its job if the job is cancelled, or is set aside after a crash."""
+"""Markers expire, since one is left behind if its job is cancelled, or is set aside after a crash."""
 
 
 class CrashMarker:
-    """The marker of a job during one attempt. It does not keep the ticket, since the ticket's lease keeps it."""
+    """The marker of a job during one attempt. It must not refer to the ticket: the ticket's lease refers to the marker,
+    which would make a reference cycle.
+    """
 
     _has_noted_survival = False
 
@@ -39,8 +41,9 @@ class CrashMarker:
         self._lease_ttl = ticket.lease.ttl
 
     async def count_crashes(self) -> int:
-        """Return how many attempts just before this one have ended in a crash, and make sure that this one will count
-        too. The job must be on a later attempt."""
+        """Return the number of consecutive crashes before this attempt, and write the marker, so that a crash of this
+        attempt counts too. Do not call this for a first attempt.
+        """
         store = self._renewer.store
         deadline = self._deadline()
         first = 1 if self._attempt == 2 else self._attempt
@@ -58,11 +61,13 @@ class CrashMarker:
         """Record once that the handler has ended. `next_attempt` is None if the job is not being returned."""
         if not self._has_noted_survival:
             self._has_noted_survival = True
-            # One presumed crash is enough to quarantine a job's last attempt, so the next worker has to know better.
+            # A first attempt is presumed to have crashed, and one crash suffices to quarantine a last attempt. So
+            # record that it has not crashed.
             await self._write(refutes_presumption=next_attempt == self._max_attempts == 2)
 
     async def note_interrupt(self) -> None:
-        """Record that an interrupt, a cancellation or the client's `close` returns the job, which is no crash."""
+        """Record that the job returns because of an interrupt, a cancellation or the client's `close`, and not
+        a crash."""
         await self._write(refutes_presumption=self._attempt == 1 and self._max_attempts != 1)
 
     async def _write(self, refutes_presumption: bool) -> None:
@@ -74,6 +79,8 @@ class CrashMarker:
                 await store.apply(Code.DELETE, self._key, b"", b"", self._deadline())
 
     def _deadline(self) -> float:
-        """Leave the job's lease enough time for the write that follows, even if the client has no timeout."""
+        """Return a deadline for the marker's requests. It leaves the job's lease enough time for the next write, even
+        if the client has no timeout.
+        """
         renewer = self._renewer
         return monotonic() + renewer.release_timeout(min(renewer.store.timeout, self._lease_ttl / 2))

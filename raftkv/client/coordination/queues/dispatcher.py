@@ -44,7 +44,7 @@ class Dispatcher:
         self._extra_prefetch = 0
         self._settling: set[asyncio.Task[None]] = set()
         self._refused: dict[object, bytes] = {}
-        """A task of `_settling` that retries a refused write -> the queue of its job."""
+        """Maps each task of `_settling` that is retrying a refused write to its job's queue."""
         self._has_changed = asyncio.Event()
 
     # ---- taking ------------------------------------------------------------------------------------------------------
@@ -55,11 +55,12 @@ class Dispatcher:
         capacity: Callable[[], float],
         receive: Callable[[AsyncJob[V]], Coroutine[Any, Any, None]],
     ) -> None:
-        """Call `receive` with each job, while `capacity` returns at least 1. A job is the caller's to settle once
-        `receive` has returned. Until then, a cancellation returns it without counting the attempt.
+        """Call `receive` with each job, while `capacity` returns at least 1. Once `receive` has returned, the caller
+        must settle the job. Until then, a cancellation returns the job without counting the attempt.
 
         While the queues are empty, only one take waits at the leader, so that idle workers get jobs in turn. Once a job
-        arrives, takes that do not wait follow in batches of a size that doubles."""
+        arrives, non-blocking takes follow in batches that double in size.
+        """
         jobs = queues.shared
         engine = Engine(jobs, None, through_outages=True, on_refusal=self._on_refusal)
         arrivals: deque[float] = deque(maxlen=_MAX_BATCH)
@@ -86,7 +87,7 @@ class Dispatcher:
             engine.close()
 
     async def _accumulate(self) -> None:
-        """Let jobs that arrive in quick succession, and settlements, accumulate instead of paying a commit for each."""
+        """Wait for one window, so that jobs which arrive in quick succession and pending settlements share a commit."""
         self._is_flush_scheduled = True
         try:
             await asyncio.sleep(_WINDOW_S)
@@ -107,7 +108,9 @@ class Dispatcher:
     # ---- settling ----------------------------------------------------------------------------------------------------
 
     def defer(self, settle: Callable[[], bool], held: int) -> None:
-        """Call `settle` with the next batch. It returns whether a job is done. The worker holds `held` jobs."""
+        """Call `settle` with the next batch. `settle` returns whether it has acknowledged a job. `held` is the number
+        of jobs that the worker holds.
+        """
         self._deferred.append(settle)
         if not self._is_flush_scheduled:
             self._is_flush_scheduled = True
@@ -125,7 +128,9 @@ class Dispatcher:
         self._has_changed.set()
 
     def settle(self, job: AsyncJob[Any], settlement: Coroutine[Any, Any, None], is_ack: bool = False) -> None:
-        """Run the settlement in a task. If it fails, the job returns to its queue, so only that of an ack is logged."""
+        """Run the settlement in a task. A failure is logged only for an acknowledgement, since the job returns to its
+        queue in any case.
+        """
         job.ticket.on_refusal = partial(self._note_refusal, job.queue)
         self._settling.add(task := asyncio.create_task(settlement))
         task.add_done_callback(partial(self._end_settling, job, is_ack))
@@ -146,8 +151,9 @@ class Dispatcher:
                 log_job(LOG.warning, job, "%s: %s", NOT_ACKNOWLEDGED, error)
 
     def refused_queues(self) -> set[bytes]:
-        """Return the queues of which a settlement is being refused. No further job of them should be taken or started
-        meanwhile, since its acknowledgement would be refused too."""
+        """Return the queues for which the cluster is refusing a settlement. The caller should not take or start their
+        jobs meanwhile, since those acknowledgements would be refused too.
+        """
         return {*self._refused.copy().values()}
 
     async def drain(self) -> None:

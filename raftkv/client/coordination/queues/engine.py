@@ -32,14 +32,15 @@ from raftkv.common.rpc import StatusCode
 
 NOT_ACKNOWLEDGED: Final = "is done, but may run again"
 _SUSPECT_DELAY_S: Final = 5
-"""The delay of a suspect that has to make way for another one whose handler takes long."""
+"""The delay of a suspected poison job while the quarantine is occupied by another job whose handler takes long."""
 _CLEANUP_S: Final = 1.0
 """How long an engine waits for the background thread to settle its jobs, plus the network's latency."""
 _REFUSED_PAUSE_S: Final = 2.0
 """The pause after a refused take. Each attempt may cost the members a handshake or a password check."""
 
 type OnRefusal = Callable[[Error], bool]
-"""Gets the error if the worker lacks a login or a right, and returns whether the worker waits for it."""
+"""Called with the error if the worker lacks a login or a permission. Returns whether the worker should wait and retry.
+"""
 
 
 class Engine[V]:
@@ -69,7 +70,7 @@ class Engine[V]:
     # ---- taking ------------------------------------------------------------------------------------------------------
 
     async def next_job(self, prefetch: int, max_attempts: int) -> AsyncJob[V] | None:
-        """Return the job that a loop runs next, once it has settled the previous one. Returns None after `stop`."""
+        """Return the next job for a work loop, or None after `stop`. The loop must have settled the previous job."""
         while not self._is_stopped():
             if job := self.batch.next_job():
                 marker = CrashMarker(self._jobs.renewer, job.ticket, max_attempts)
@@ -126,7 +127,7 @@ class Engine[V]:
         return job
 
     def hand_over(self, job: AsyncJob[V]) -> None:
-        """Leave a job of the batch to the caller, who settles it."""
+        """Pass a job of the batch to the caller, which must then settle it."""
         job.ticket.mark_started()
         self.batch.jobs.remove(job)
 
@@ -136,11 +137,12 @@ class Engine[V]:
     # ---- poison jobs -------------------------------------------------------------------------------------------------
 
     async def _admit(self, job: AsyncJob[V], crashes: int, max_attempts: int) -> bool:
-        """Quarantine a job on a later attempt if it may kill the process. Returns False if it has returned to the queue
-        instead."""
+        """Quarantine a redelivered job if it may kill the process. Returns False if the job was returned to its queue
+        instead.
+        """
         quarantine = self._quarantine
         if quarantine is not None and crashes >= (1 if 0 < max_attempts <= job.attempts else 2):
-            # After each restart, let the other jobs go before one that has crashed even in quarantine.
+            # If a job has crashed even in quarantine, delay it after each restart, so that the other jobs run first.
             delay = max(math.ceil(retry_delay(crashes) - quarantine.uptime), 0) if crashes > 2 else 0
             if delay or not quarantine.begin():
                 delay = delay or (0 if quarantine.is_paused() else _SUSPECT_DELAY_S)
@@ -163,7 +165,8 @@ class Engine[V]:
     # ---- settling ----------------------------------------------------------------------------------------------------
 
     async def settle(self, job: AsyncJob[V], failure: BaseException | None) -> None:
-        """Retry a job of `next_job` that has failed, or keep it for its acknowledgement with the next request."""
+        """Schedule a retry of a job from `next_job` if it has failed.
+        Otherwise acknowledge it with the next request."""
         if failure is not None:
             await self._send(job, job.retry_later(), "could not be scheduled for a retry")
         elif not job.is_settled:
@@ -182,7 +185,7 @@ class Engine[V]:
                 raise
 
     def _log_if_harmless(self, job: AsyncJob[V], error: Error, consequence: str) -> bool:
-        """Log the error if the job is lost, or if the worker can wait for the error to pass. Returns whether so."""
+        """Log the error and return True if the job is lost, or if the worker can wait until the error clears."""
         can_pass = self._store.outage.is_transient(error) or (self._on_refusal is not None and _is_refusal(error))
         if is_harmless := can_pass or isinstance(error, NotHeld):
             log_job(LOG.warning, job, "%s: %s", consequence, error)

@@ -1,8 +1,8 @@
 """Writes, reads and deletes the records that say why `work` has set a job aside.
 
-A record is only a help for the operator. So it is a separate write after the job has moved, and no error about a record
-fails another call. A record may outlive its job, and the id may be used again, so it names the revision at which the
-failed job's key was created. docs/maintaining/formats.md describes the format.
+A record is only informational. So it is written separately after the job has moved, and a failure to write or delete it
+never fails the caller. A record may outlive its job, and the id may be used again, so it names the revision at which
+the failed job's key was created. docs/maintaining/formats.md describes the format.
 """
 
 import json
@@ -81,7 +81,7 @@ async def _find_failed(store: RemoteStore, key: bytes, taken_at: int, deadline: 
 
 
 async def find_last_failed(store: RemoteStore, key: bytes, deadline: float | None) -> KeyValue | None:
-    """Find the job that has failed last among those whose id belongs to `key`. The later ones have suffixes."""
+    """Find the job that failed last among those at `key` or at `key` with a suffix. Later failures have suffixes."""
     for first in (await store.range(rpc.RangeRequest(key=key, keys_only=True), deadline)).kvs:
         later = [
             each

@@ -50,8 +50,9 @@ class JobStatus:
 async def read_job(
     store: RemoteStore, name: bytes, id: bytes, deadline: float | None = None, since: int = 0
 ) -> JobStatus | None:
-    """Describe the latest job with this id, but none that has failed before the revision `since`. Its `result` is not
-    decoded."""
+    """Return the status of the latest job with this id, ignoring jobs that failed before the revision `since`. Its
+    `result` is not decoded.
+    """
     if not id:
         return None
     status = await _read_status(store, name, id, deadline)

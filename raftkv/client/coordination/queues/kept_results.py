@@ -21,7 +21,8 @@ type Ack = ops.AckJob | ops.FinishJob
 
 
 class KeepingTake(StoreCall):
-    """The take of a worker with `keep`. A cluster that cannot keep results refuses it, before any job has run."""
+    """A take request from a worker with `keep`.
+    A cluster that cannot keep results refuses it, before any job has run."""
 
     needed_version = RESULTS_VERSION
 
@@ -35,7 +36,7 @@ def outcome_of(codec: Codec[Any], result: object) -> bytes:
 
 
 def after_refusal(ack: Ack, error: Error) -> Ack | None:
-    """Return the acknowledgement to send instead of one that has failed. Returns None if its result is not to blame."""
+    """Return the acknowledgement to send instead of one that has failed, or None if the result is not the cause."""
     # PERMISSION_DENIED: a user whose writes would evict the keys of others may still delete a job.
     is_refused = isinstance(error, NotApplied) and error.code in ("INVALID_ARGUMENT", "PERMISSION_DENIED")
     if isinstance(ack, ops.AckJob) or not is_refused:

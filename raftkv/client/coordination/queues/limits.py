@@ -40,7 +40,9 @@ async def write_limits(store: RemoteStore, name: bytes, limits: Limits) -> None:
 
 
 async def _belongs_to_celery(store: RemoteStore, name: bytes) -> bool:
-    """Under another prefix than Celery's default, only the application's bindings tell (contrib/celery/bindings.py)."""
+    """Whether this is one of Celery's queues. Under a custom prefix, only the application's bindings show that
+    (contrib/celery/bindings.py).
+    """
     for prefix in application_prefixes(name):
         if prefix == CELERY_PREFIX:
             return True
@@ -49,6 +51,6 @@ async def _belongs_to_celery(store: RemoteStore, name: bytes) -> bool:
             if (await store.range(rpc.RangeRequest(key=start, range_end=end, limit=1, keys_only=True))).kvs:
                 return True
         except NotApplied as error:
-            if error.code != "PERMISSION_DENIED":  # a user of Celery may read the bindings
+            if error.code != "PERMISSION_DENIED":  # if denied, it is not Celery's: Celery's users may read the bindings
                 raise
     return False

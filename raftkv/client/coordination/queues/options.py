@@ -11,9 +11,9 @@ DEFAULT_BACKOFF: Final = (1, 2, 4, 8, 16, 32, 60)
 
 class WorkerOptions(NamedTuple):
     keep: int = 0
-    """The seconds for which a result is kept; 0: none is."""
+    """The seconds for which a result is kept, or 0 to keep no results."""
     backoff: tuple[int, ...] = ()
-    """The delays that the program has chosen, in seconds; empty: the default."""
+    """The retry delays in seconds, or empty for the default."""
 
 
 NO_OPTIONS: Final = WorkerOptions()

@@ -1,13 +1,14 @@
 """Quarantines a poison job: one that may kill its process runs alone among that process's loops.
 
-A crash costs the jobs of all loops an attempt. They return to the queue together, and would die together for ever. So a
-job becomes a *suspect* after its second crash in a row (crashes.py), or after one crash if only one attempt is left.
+A crash uses up an attempt of every job that the process holds. These jobs return to the queue together, and would keep
+dying together. So a job becomes a *suspect* after its second crash in a row (crashes.py), or after one crash if only
+one attempt is left.
 
 A process runs one suspect at a time, and returns the others without counting an attempt. Its other loops finish their
 jobs first, and take no new ones meanwhile. This pause has a limit, since a job may take hours, or wait for another.
 
-Nothing here has a lock (interrupts.py). A loop marks itself as busy before it looks for a suspect, and a suspect's loop
-announces it before it looks for busy loops. So at least one of the two sees the other.
+Nothing here has a lock (interrupts.py). A loop marks itself as busy before it looks for a suspect, and a loop announces
+its suspect before it looks for busy loops. So at least one of the two sees the other.
 """
 
 import math
@@ -36,7 +37,7 @@ _BY_FORKS: Final[dict[int, _Loops]] = {}
 
 
 class Quarantine:
-    """One loop's part in the quarantine of suspects."""
+    """One work loop's handle on the quarantine, which all loops of the process share."""
 
     def __init__(self) -> None:
         self._loops = _BY_FORKS.setdefault(forks(), _Loops())

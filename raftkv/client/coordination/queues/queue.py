@@ -71,7 +71,7 @@ def stats_of(queue: QueuesResponse.Queue) -> QueueStats:
 
 
 def _id_bytes(id: str) -> bytes:
-    """Encode a job's id. If another program chose one that is not UTF-8, `Job.id` and `failed` have surrogates."""
+    """Encode a job's id. An id that is not valid UTF-8 appears with surrogate escapes in `Job.id` and `failed`."""
     return id.encode(errors="surrogateescape") if isinstance(id, str) else as_bytes("id", id)
 
 
@@ -95,7 +95,7 @@ def _checked_order(key: str) -> Order:
 def job_put(
     name: bytes, id: bytes, value: bytes, delay: int, priority: int, expires: int, ordering_key: bytes
 ) -> ops.PutJob | ops.PutJobWithOptions | ops.PutOrderedJob:
-    """Return the oldest operation that can put this job."""
+    """Return the earliest kind of operation that supports the job's options, so that older clusters accept it."""
     if ordering_key:
         return ops.PutOrderedJob(name, value, delay, priority, expires, len(id), id + ordering_key)
     if priority or expires:
@@ -186,12 +186,12 @@ class AsyncQueue[V](AsyncConsumer[V]):
         return PutJob(self._jobs.name, _checked_id(id), self._jobs.codec.encode(value), seconds, priority, ttl, order)
 
     async def count(self) -> int:
-        """The number of jobs that are neither acknowledged nor set aside."""
+        """Return the number of jobs that are neither acknowledged nor set aside."""
         start, end = bounds(self._jobs.name + JOBS[:-1])
         return (await self._store.range(rpc.RangeRequest(key=start, range_end=end, count_only=True))).count
 
     async def stats(self) -> QueueStats:
-        """How many jobs wait, run, are delayed and have failed, and for how long the oldest has waited."""
+        """Return the number of waiting, running, delayed and failed jobs, and the age of the oldest waiting job."""
         return next(map(stats_of, await self._store.queues(self._jobs.name)), QueueStats())
 
     async def job(self, id: str) -> JobStatus | None:
@@ -213,7 +213,7 @@ class AsyncQueue[V](AsyncConsumer[V]):
         return replace(status, result=decode(status.result))
 
     async def pause(self) -> bool:
-        """Give no further job to any worker until `resume`. Returns False if the queue is paused already.
+        """Stop delivering jobs to workers until `resume`. Returns False if the queue is paused already.
 
         Jobs that workers have already taken may finish. Jobs can still be added, and their delays and expiry go on.
         """
@@ -227,8 +227,8 @@ class AsyncQueue[V](AsyncConsumer[V]):
         """Replace the queue's limits, which hold across all workers. Without arguments, this removes them.
 
         Workers hold at most `running` jobs at once, including prefetched ones. They take at most `per_second` jobs in a
-        second on average, which may be a fraction. After a quiet time, one second's worth may begin at once. Each
-        attempt counts. A job beyond a limit stays in the queue, and occupies no worker.
+        second on average, which may be a fraction. After an idle period, a burst of one second's jobs may begin at
+        once. Each attempt counts. A job beyond a limit stays in the queue, and occupies no worker.
 
         Celery's queues refuse `running`, since its workers also hold the tasks that wait for a countdown.
         """
@@ -267,7 +267,7 @@ class AsyncQueue[V](AsyncConsumer[V]):
         for job in (await self._store.range(rpc.RangeRequest(key=failed))).kvs:
             move: list[Operation] = [Put(key, job.value), Delete(job.key)]
             request, _ = transaction_request([Unchanged(entry_of(job)), Absent(key)], move, ())
-            # Let a full store accept the move: it frees space, but only its put is counted.
+            # Let a full store accept the move: it frees space, but the size check sees only its put.
             request.reserve = FOR_PINGS
             if (await self._store.transact(request, deadline)).succeeded:
                 await delete_records(self._store, self._jobs.name, [name])
@@ -285,7 +285,7 @@ class AsyncQueue[V](AsyncConsumer[V]):
         return await retry_all(self._store, self._jobs.name)
 
     async def failure(self, id: str) -> JobFailure | None:
-        """Why a worker has set this job of `failed` aside. Returns None if there is no such job, or no record.
+        """Return why a worker has set this job of `failed` aside. Returns None if there is no such job, or no record.
 
         A job has no record if its last worker died, used `take` without `Job.fail`, or could not write the record
         because the store was full, or if a forced `cancel` has set the job aside. A task of Celery has a record only
@@ -346,7 +346,8 @@ class _FailedJobs[V](View[V]):
             self._portal.call(delete_records(self._portal.store, self._name, [_id_bytes(id)]))
 
     def clear(self) -> None:
-        """Discard all failed jobs. This is not atomic, since the prefix may cover the keys of other queues."""
+        """Discard all failed jobs.
+        This is not atomic: deleting the whole prefix could remove the keys of other queues."""
         self._portal.call(discard_failed(self._portal.store, self._name))
 
 
@@ -374,8 +375,8 @@ class Queue[V](Consumer[AsyncQueue[V], V]):
         whole seconds, and keep running while the cluster is down.
 
         Jobs with the same `ordering_key`, of up to 1,024 bytes, run one at a time in the order of their puts. A job
-        holds up the later ones of its key until it is acknowledged, set aside, cancelled or expired. A priority only
-        chooses among the first jobs of the keys.
+        holds up the later ones of its key until it is acknowledged, set aside, cancelled or expired. Priorities are
+        compared only among the first job of each key.
         """
         id, (code, key, data, rest) = self._twin.prepare_put(value, delay, id, priority, expires, ordering_key)
         self._portal.store.call_blocking(code, key, data, rest, StoreCall)
@@ -423,11 +424,11 @@ class Queue[V](Consumer[AsyncQueue[V], V]):
     # count, stats, job, pause, resume, set_limits, cancel, clear, retry, retry_all, failure
 
     def count(self) -> int:
-        """The number of jobs that are neither acknowledged nor set aside."""
+        """Return the number of jobs that are neither acknowledged nor set aside."""
         return self._portal.call(self._twin.count())
 
     def stats(self) -> QueueStats:
-        """How many jobs wait, run, are delayed and have failed, and for how long the oldest has waited."""
+        """Return the number of waiting, running, delayed and failed jobs, and the age of the oldest waiting job."""
         return self._portal.call(self._twin.stats())
 
     def job(self, id: str) -> JobStatus | None:
@@ -436,7 +437,7 @@ class Queue[V](Consumer[AsyncQueue[V], V]):
         return self._portal.call(self._twin.job(id))
 
     def pause(self) -> bool:
-        """Give no further job to any worker until `resume`. Returns False if the queue is paused already.
+        """Stop delivering jobs to workers until `resume`. Returns False if the queue is paused already.
 
         Jobs that workers have already taken may finish. Jobs can still be added, and their delays and expiry go on.
         """
@@ -450,8 +451,8 @@ class Queue[V](Consumer[AsyncQueue[V], V]):
         """Replace the queue's limits, which hold across all workers. Without arguments, this removes them.
 
         Workers hold at most `running` jobs at once, including prefetched ones. They take at most `per_second` jobs in a
-        second on average, which may be a fraction. After a quiet time, one second's worth may begin at once. Each
-        attempt counts. A job beyond a limit stays in the queue, and occupies no worker.
+        second on average, which may be a fraction. After an idle period, a burst of one second's jobs may begin at
+        once. Each attempt counts. A job beyond a limit stays in the queue, and occupies no worker.
 
         Celery's queues refuse `running`, since its workers also hold the tasks that wait for a countdown.
         """
@@ -486,7 +487,7 @@ class Queue[V](Consumer[AsyncQueue[V], V]):
         return self._portal.call(self._twin.retry_all())
 
     def failure(self, id: str) -> JobFailure | None:
-        """Why a worker has set this job of `failed` aside. Returns None if there is no such job, or no record.
+        """Return why a worker has set this job of `failed` aside. Returns None if there is no such job, or no record.
 
         A job has no record if its last worker died, used `take` without `Job.fail`, or could not write the record
         because the store was full, or if a forced `cancel` has set the job aside. A task of Celery has a record only

@@ -1,7 +1,8 @@
 """Moves many failed jobs back into their queue, in a given order.
 
-One transaction moves a group of jobs, and several transactions are sent at once. Each requires that the one before it
-has moved its jobs, so a group that fails is never overtaken. Its jobs are then retried separately.
+One transaction moves a group of jobs, and several transactions are sent at once. Each transaction is conditional on the
+success of the previous one, so no group overtakes one that has failed. The jobs of a failed group are then retried one
+by one.
 """
 
 from collections import deque
@@ -25,12 +26,14 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 _SCANNED_AT_ONCE: Final = 1000
 _RETRIED_AT_ONCE: Final = 200
 _GROUP_BYTES: Final = 64 << 10
-"""The most bytes of values in a group of several jobs. A store needs space for them before it frees the old keys."""
+"""The most bytes of values in a group of several jobs. The store needs space for the copies before it deletes the old
+keys.
+"""
 _REFUSALS: Final = ("INVALID_ARGUMENT", "RESOURCE_EXHAUSTED")
 """The codes with which the cluster refuses a transaction for its size."""
 
 type Progress = Callable[[int], None]
-"""Gets the number of jobs that are back in the queue so far."""
+"""A callback that receives the number of jobs that are back in the queue so far."""
 
 
 class _Listed(NamedTuple):
@@ -42,7 +45,7 @@ class _FailedJob(NamedTuple):
     id: bytes
     mod_revision: int
     value: bytes
-    """Read no earlier than `mod_revision`."""
+    """The job's value, read at `mod_revision` or later."""
 
 
 type _Group = list[_FailedJob]
@@ -83,7 +86,7 @@ class _Retry:
         self._name = name
         self._moved: list[bytes] = []
         self._refusal: Error | None = None
-        """Why the cluster has first refused a single job."""
+        """The first error with which the cluster refused a single job."""
         self._stopped_keys: set[bytes] = set()
         """The ordering keys of the refused jobs."""
 
@@ -114,7 +117,8 @@ class _Retry:
             unmoved = await self._move_groups(sent)
             window = 1 if unmoved else 2 * window
             groups.extendleft(group for group, _ in reversed(unmoved))
-            # A later group is just sent again: perhaps a worker has only finished the job that it required.
+            # Only the first group has really failed. A later one is resent as it is, since its condition also fails if
+            # a worker has already finished the previous group's last job.
             if unmoved and unmoved[0][0] is sent[0]:
                 first, outcome = groups.popleft(), unmoved[0][1]
                 if len(first) > 1:
@@ -137,7 +141,7 @@ class _Retry:
 
     def _request(self, previous: _Group | None, group: _Group) -> rpc.TxnRequest:
         name = self._name
-        request = rpc.TxnRequest(reserve=FOR_PINGS)  # a move frees space, but only its put is counted
+        request = rpc.TxnRequest(reserve=FOR_PINGS)  # a move frees space, but the size check sees only its put
         if previous is not None:
             last = previous[-1].id
             request.compare.extend([Absent(name + FAILED + last).compare(), Exists(name + JOBS + last).compare()])

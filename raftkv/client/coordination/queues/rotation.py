@@ -1,8 +1,8 @@
 """Keeps a poison job from blocking its queue, where the worker cannot run it alone (dispatcher.py).
 
-A job that returns keeps its position, which suits the jobs of a worker that has died once. After two attempts, the next
-worker that takes the job moves it to the end of the queue instead, as a new job `<id>+<attempts so far>`. This is
-decided at the take, since a job may end the whole worker.
+A returned job keeps its position, which is right if its worker has died only once. After two attempts, the next worker
+that takes the job moves it to the end of the queue instead, as a new job `<id>+<attempts so far>`. The move happens
+when the job is taken, since running the job may kill the worker.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ from raftkv.common.protocol.queue_keys import FAILED, JOBS, PRIORITY
 
 _MOVED: Final = re.compile(r"\+(\d{1,18})$")
 _UNMOVED_S: Final = 30
-"""The delay of a job that is too large for a transaction, or for the space that is left."""
+"""The delay of a job that can't be moved, because it is too large for a transaction or for the free space."""
 
 
 def first_id(id: str) -> str:
@@ -81,9 +81,10 @@ async def _replace(job: AsyncJob[bytes], put: Operation) -> bool:
 async def remove_with(job: AsyncJob[bytes], operation: Operation, reserve: int = 0) -> bool:
     """Carry out the operation and remove the job from its queue, if the job is still held. The worker's hold stays.
 
-    A refused write is repeated as an acknowledgement is, but not if its outcome is unknown, as when only its second
-    attempt was refused. The first attempt may have moved the job, and a worker may have finished it by now, so a retry
-    would add the job again."""
+    Like an acknowledgement, a refused write is retried. A write with an unknown outcome is not, even if its second
+    attempt was refused: the first may have moved the job, and a worker may have finished it since, so a retry would add
+    the job again.
+    """
     then = [operation, Delete(job.key_under(JOBS)), Delete(job.key_under(PRIORITY))]
     while True:
         try:
@@ -94,5 +95,5 @@ async def remove_with(job: AsyncJob[bytes], operation: Operation, reserve: int =
 
 
 def _client_of(job: AsyncJob[bytes]) -> Any:
-    """Return the job's `AsyncClient`, whose module imports this package."""
+    """Return the job's `AsyncClient`. The type is Any, since importing that class would be circular."""
     return job.ticket.store.client

@@ -1,4 +1,4 @@
-"""Says from which queues a worker takes its jobs: from those with certain names, or from all under a prefix."""
+"""Selects the queues from which a worker takes its jobs, either by a list of names or by a prefix."""
 
 import itertools
 from collections.abc import Iterator
@@ -10,19 +10,23 @@ from raftkv.wire.raft_pb2 import WaitRequest
 
 
 class QueueSelector(Protocol):
-    """Creates a worker's requests that do not name a job. All workers of a `Queue` or a `QueueGroup` share one."""
+    """Creates the requests with which a worker takes, returns or waits for any job. All workers of a `Queue` or a
+    `QueueGroup` share one.
+    """
 
     name: bytes
-    """The name in these requests."""
+    """The queue's name, the joined names, or the prefix."""
 
     def take(self, lease: int, ttl: int, max_attempts: int, process: bytes) -> tuple[Any, ...]:
         """Return the operation that takes the next job."""
 
     def locate(self, job: TakenJob) -> tuple[bytes, TakenJob]:
-        """For the result of that operation, return the name of the job's queue, and the job with its plain id."""
+        """Split the result of `take` into the name of the job's queue, and the job with its plain id."""
 
     def note_started(self, queue: bytes) -> None:
-        """Note that a job of this queue has begun. One that was only prefetched has not used its queue's turn."""
+        """Note that a job of this queue has begun. A job that is only prefetched does not advance the round-robin
+        order.
+        """
 
     def returns(self, lease: int) -> list[tuple[Any, ...]]:
         """Return the operations that give back whichever job the lease has taken, without counting the attempt."""
@@ -60,7 +64,7 @@ class NamedQueues:
 
 
 class QueuesByPrefix:
-    """The `QueueSelector` of a group by prefix."""
+    """The `QueueSelector` of all queues under a prefix."""
 
     def __init__(self, prefix: bytes) -> None:
         self.name = prefix

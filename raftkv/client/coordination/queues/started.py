@@ -22,7 +22,9 @@ from raftkv.common.protocol.versions import STARTED_VERSION
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 
 _SUFFIXES: Final = re.compile(rb"(\+[0-9]+)?(~[0-9]+)*")
-"""What a failed job's id may have after the original one: the attempts before a move, and `with_revision`."""
+"""The suffixes that a failed job's id may have: `+<attempts>` after a move (rotation.py), and `~<revision>` from
+`with_revision`.
+"""
 
 
 class StartedJob(NamedTuple):
@@ -34,7 +36,7 @@ class StartedJob(NamedTuple):
 
 
 def can_mark(store: RemoteStore) -> bool:
-    """Whether the cluster is known to have started marks. A mark that it lacks would hold up later writes."""
+    """Whether the cluster is known to support started marks. In an older cluster, a mark would block later writes."""
     return store.state_version >= STARTED_VERSION
 
 
@@ -54,7 +56,8 @@ async def mark_started(store: RemoteStore, job: StartedJob) -> bool:
 async def remove_finished(store: RemoteStore, job: StartedJob) -> None:
     """Remove a finished job whose hold may have ended, from its queue or from the failed jobs. Idempotent.
 
-    A restored cluster keeps the job, since it may lack what the job has written."""
+    The job is not removed from a restored cluster, since it may lack what the job has written.
+    """
 
     def is_restored() -> bool:
         return cluster_id_of(store) != job.cluster_id

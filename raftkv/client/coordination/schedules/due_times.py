@@ -1,6 +1,6 @@
 """Computes the times at which a cron expression is due, in whole seconds since the epoch."""
 
-__lazy_modules__ = ["cronsim", "zoneinfo"]  # a clone may lack cronsim
+__lazy_modules__ = ["cronsim", "zoneinfo"]  # cronsim may be missing when running from a git clone
 
 import hashlib
 from contextlib import suppress
@@ -67,10 +67,12 @@ class DueTimes:
         return datetime.fromtimestamp(time, self._zone).utcoffset() or timedelta()
 
     def _passes_of(self, minute: datetime) -> list[int]:
-        """Return when a minute of the local time is due, in ascending order.
+        """Return the timestamps at which this local minute is due, in ascending order.
 
-        As in Debian's cron, an expression whose minute or hour begins with `*` follows the clocks. Any other is due
-        once: in the first pass of a repeated time, and right after a skipped one."""
+        As in Debian's cron, an expression whose minute or hour begins with `*` follows the local clock through changes
+        of daylight saving time. Any other expression is due once: at the first occurrence of a repeated time, or right
+        after a skipped time.
+        """
         while True:
             first, second = (int(minute.replace(tzinfo=self._zone, fold=fold).timestamp()) for fold in (0, 1))
             is_skipped = first > second  # PEP 495

@@ -1,10 +1,10 @@
 """Connects to `host:port`, where the host may be a name with several addresses.
 
 Each connection resolves the name again, because a container that restarts may have another address. Another thread does
-this, since the system's resolver may take longer than the caller can wait. If it does not respond in time, the
-addresses of its last response are tried. A late response counts too: while the first name server is down, each one
-takes five seconds. Clients reconnect several times a second in an outage, so after a few lookups in a row, each
-response is used for two seconds.
+this, since the system's resolver may take longer than the caller can wait. If the lookup times out, the last known
+addresses are tried. A late response is still cached, since every lookup takes five seconds while the first name server
+is down. Clients reconnect several times a second in an outage, so after a few lookups in a row, each result is reused
+for two seconds.
 
 The addresses are tried in turn (RFC 8305): the next attempt begins as soon as one has failed, or is silent for a
 moment. The first connection that is established wins.
@@ -38,7 +38,7 @@ _WHILE_SLOW_S: Final = 0.05
 """Replaces _SLOW_LOOKUP_S after a slow lookup. A client opens several connections in a row, and their waits add up."""
 _LOOKUP_INTERVAL_S: Final = 2.0
 _LOOKUP_BURST: Final = 5
-"""A name is looked up once in this interval on average, but this many times in a row after a pause."""
+"""Lookups of a name are rate-limited to one for each interval, with bursts of this size."""
 _IPV6_ADDR_PREFERENCES: Final = 72
 _IPV6_PREFER_SRC_PUBLIC: Final = 2
 """Linux's numbers for the socket option of RFC 5014 that prefers a stable address to a temporary one."""
@@ -99,10 +99,11 @@ def avoid(address: str, peer: str = "") -> None:
 
 
 def connect_from(hosts: Iterable[str], applies_to: Callable[[str], bool] = lambda _: True) -> None:
-    """Let this process's connections to other machines come from one of these IP addresses, if this machine has it.
-    Otherwise a machine with several addresses chooses by its routes, but avoids temporary IPv6 addresses (RFC 8981).
-    Names and loopback addresses are ignored. Without any hosts, the system chooses as it does by default.
-    `applies_to` says whether this holds for connections to an IP address, and must not wait."""
+    """Bind this process's connections to other machines to the first of these IP addresses that this machine has. If it
+    has none of them, the routing table chooses the source address, but temporary IPv6 addresses (RFC 8981) are avoided.
+    Host names and loopback addresses are ignored. An empty list restores the system's default. `applies_to` says
+    whether to bind a connection to a given IP address, and must not block.
+    """
     global _sources
     sources: dict[int, list[str]] = {}
     for host in map(system_host, hosts):
@@ -251,7 +252,7 @@ class _Name:
         self._last: Future[list[SocketAddress]] | None = None
         """The future of the latest lookup that has ended."""
         self._rested_at = 0.0
-        """When a whole burst of lookups is allowed again."""
+        """When the rate limit allows a full burst of lookups again."""
         self._lookups = 0
         self.is_slow = False
 
@@ -320,7 +321,9 @@ def _look_up(host: str, port: int, flags: int = 0) -> list[SocketAddress]:
 
 _names = _Names()
 _sources: tuple[dict[int, list[str]], Callable[[str], bool]] = {}, bool
-"""Address family -> the IP addresses to connect from; and to which addresses this applies (`connect_from`)."""
+"""The arguments of `connect_from`: the source addresses by address family, and the test for the destinations that use
+them.
+"""
 _connections: Final = WeakSet[socket.socket]()
 
 

@@ -1,4 +1,4 @@
-"""Reads the few fields of a certificate or a revocation list that `ssl` does not tell (RFC 5280, 4.1 and 5.1).
+"""Reads the few fields of a certificate or a revocation list that `ssl` does not expose (RFC 5280, 4.1 and 5.1).
 
 The package `cryptography` would add 30 ms to the start of each client, and refuses some certificates that OpenSSL
 accepts. Nothing is verified here.
@@ -91,7 +91,9 @@ def is_for_servers(certificate: Fields) -> bool:
 
 
 def revoked_serials(data: bytes) -> list[int]:
-    """Return the serial numbers in a revocation list. Raises ValueError or IndexError if it is damaged, or no list."""
+    """Return the serial numbers in a revocation list. Raises ValueError or IndexError if it is damaged or not a
+    revocation list.
+    """
     [(_, whole)] = _elements(data)
     (_, signed), _, (signature_tag, _) = _elements(whole)
     fields = _elements(signed)
@@ -132,7 +134,7 @@ def _first(data: bytes) -> bytes:
 
 
 def _bounds(data: bytes) -> tuple[int, int]:
-    """Where the contents of the first element are."""
+    """Return the start and end offsets of the first element's contents."""
     start = 2 + (data[1] & 0x7F if data[1] > 0x7F else 0)
     return start, start + (int.from_bytes(data[2:start], "big") if start > 2 else data[1])
 

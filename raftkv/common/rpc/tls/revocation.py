@@ -1,7 +1,7 @@
 """Reads certificate revocation lists (RFC 5280, section 5).
 
 As in etcd, a list is only a set of serial numbers. OpenSSL's own check would refuse every certificate once the list has
-expired, and those of each CA that has no list.
+expired, and also every certificate of a CA that has no list.
 """
 
 import os
@@ -17,15 +17,16 @@ _BEGIN: Final = b"-----BEGIN X509 CRL-----"
 
 
 class RevocationReader:
-    """Reads a list again and again. If an optional list disappears, as while its folder is replaced, the serial numbers
-    that it had stay revoked."""
+    """Reloads a revocation list. If an optional list disappears, for example while its folder is replaced, its serial
+    numbers stay revoked.
+    """
 
     def __init__(self, file: PemFile | None, known: frozenset[int]) -> None:
         self._file = file
         self._known = known
 
     def read(self) -> frozenset[int]:
-        """Raises TlsError."""
+        """Return the revoked serial numbers. Raises TlsError."""
         if (file := self._file) is not None:
             try:
                 self._known = read_revoked(file)

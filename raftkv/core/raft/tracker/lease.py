@@ -118,12 +118,12 @@ class Rounds:
         return True
 
     def forget(self, voter: int) -> None:
-        """Let the voter's replies so far count for nothing."""
+        """Discard the voter's acknowledgements so far."""
         self._acknowledged.pop(voter, None)
         self._responded_at[voter] = -math.inf
 
     def allow_for(self, seconds: float) -> None:
-        """Do not count these seconds as silence of the voters. This does not prolong the lease."""
+        """Exclude this many seconds from the time since the voters last responded. This does not prolong the lease."""
         self._term_began += seconds
         self._responded_at = {voter: at + seconds for voter, at in self._responded_at.items()}
 

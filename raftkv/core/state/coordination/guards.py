@@ -1,7 +1,7 @@
-"""Applies the operations of a batch with guards (protocol/guards.py): each only while its client holds its locks.
+"""Applies a batch with guards (protocol/guards.py). A guarded operation is refused unless its client holds the locks.
 
-A ticket that has held its lock holds it until it is deleted, so it is enough that the ticket exists. A refusal is a
-result like any other: the session stores it, and repeats it for a retry.
+Once a ticket has acquired its lock, it holds the lock until it is deleted. So it suffices to check that the ticket
+exists. A refusal is a result like any other: the session stores it, and repeats it for a retry.
 """
 
 from bisect import bisect_right
@@ -29,8 +29,9 @@ class GuardedBatch:
         self._guards = guards
         self._execute = execute
         self._verdicts: dict[int, tuple[int, bool]] = {}
-        """A guard's first sequence number -> the number of tickets at its last check, and the result. A client may hold
-        thousands of locks, so they are checked again only if a ticket may have been deleted."""
+        """Maps a guard's first sequence number to the store's ticket count at its last check, and the result of that
+        check. A client may hold thousands of locks, so they are checked again only if a ticket may have been deleted.
+        """
 
     def execute(self, codes: bytes, operations: list[Fields]) -> list[Result]:
         """Like `Execute`, but refuse the operations whose locks are not held."""
@@ -38,7 +39,8 @@ class GuardedBatch:
             first, last, holds = self._guards[0]
             is_refused = first <= operations[0][4] <= last and not _are_held(self._store, holds)
             return [_NOT_HELD] if is_refused else self._execute(codes, operations)
-        # The numbers of a guard lie between two bounds, so those of guarded operations get an odd index.
+        # Each guard adds a lower and an upper bound, so bisection gives an odd index exactly for the guarded
+        # operations.
         bounds = [bound for first, last, _ in self._guards for bound in (first, last + 1)]
         indexed = [(bisect_right(bounds, operation[4]), operation) for operation in operations]
         results: list[Result] = []

@@ -13,11 +13,12 @@ from raftkv.common.protocol.celery_jobs import all_attempts
 from raftkv.common.protocol.queue_keys import FAILED, JOBS, TAKEN
 
 MAX_UNNAMED: Final = 10_000
-"""The most queues that have a count although the last report has not named them."""
+"""The most queues for which counts are kept besides those that the last `report` listed."""
 
 type Change = tuple[bytes, bytes, bytes, bool, bool]
-"""The three parts of a key (`split_key`), whether the key was created and not deleted, and whether a worker held the
-job with this id until then."""
+"""The three parts of a key (`split_key`), whether the change created the key (True) or deleted it, and whether a worker
+held the job with this id until then.
+"""
 
 
 class Outcomes(NamedTuple):
@@ -37,7 +38,7 @@ class _Count:
 
 
 class JobOutcomes:
-    """Only the thread that holds the replica's lock may use this."""
+    """The counts of all queues. Only the thread that holds the replica's lock may use this."""
 
     def __init__(self) -> None:
         self.changes: list[Change] = []
@@ -57,7 +58,7 @@ class JobOutcomes:
         return Outcomes(self._finished, self._failed)
 
     def settle(self) -> None:
-        """Count the jobs that the operation which has just ended has finished or set aside. It must have changes."""
+        """Count the jobs that the last operation has finished or set aside. `changes` must not be empty."""
         if len(self.changes) > 1:
             self._settle_several()
             return
@@ -68,7 +69,7 @@ class JobOutcomes:
     def _settle_several(self) -> None:
         changes, self.changes = self.changes, []
         released: set[tuple[bytes, bytes]] = set()
-        finished: dict[bytes, int] = {}  # has an item for each queue that has lost a job
+        finished: dict[bytes, int] = {}  # has an item for each queue from which a job was deleted
         moved: dict[bytes, int] = {}
         failed: dict[bytes, int] = {}
         for name, part, id, is_created, was_held in changes:
@@ -112,8 +113,9 @@ class JobOutcomes:
     def report(self, names: Iterable[bytes]) -> tuple[dict[bytes, Outcomes], Outcomes]:
         """Return the counts of these queues, and the count of all others.
 
-        A job belongs to the others if the first report after its end has not named its queue. So their count never
-        falls when a queue gets a name, and never jumps when one loses it. Prometheus would take either for new jobs.
+        A job counts towards the others if the first report after its end does not list its queue. So that count neither
+        falls when a queue enters `names`, nor jumps when one leaves it. Prometheus would interpret either change as new
+        jobs.
         """
         previous, self._named = self._named, {}
         for name in names:

@@ -1,8 +1,8 @@
-"""Remembers what the keys of a queue do not tell: when jobs became due, and which ones return or expire.
+"""Tracks what a queue's keys do not record: when jobs became due, and which ones were retried or have expired.
 
-This is soft state, for people and metrics (services/observation/queue_health.py). No result depends on it. Snapshots do
-not contain it, so after a snapshot is loaded, a waiting job counts as due since it was put. Times are log times in
-milliseconds.
+This is soft state, for status output and metrics (services/observation/queue_health.py). No operation's result depends
+on it. Snapshots do not contain it, so after a snapshot is loaded, a waiting job counts as due since it was put. Times
+are log times in milliseconds.
 """
 
 from collections import OrderedDict
@@ -40,11 +40,11 @@ class JobTimes:
     """The process that last took a retried job. Celery moves a failing task to a new id just after taking it, so the
     new job inherits this process."""
     served_ms: int = 0
-    """When a worker last held a job, or no job was free."""
+    """The last time at which a worker held a job, or the queue had no free job."""
     created_ms: int = 0
     """When the queue last changed from empty to having a job."""
     will_last: bool = False
-    """The metrics set this if the queue is to count as long-lived before LONG_LIVED_MS have passed."""
+    """Whether the queue counts as long-lived even before LONG_LIVED_MS have passed. The metrics set this."""
 
     def update(
         self, name: bytes, id: bytes, takes: int, was_delayed: bool | None, is_delayed: bool | None, time_ms: int
@@ -138,8 +138,9 @@ class PrefixTake(NamedTuple):
 
 
 class ServedPrefixes:
-    """Remembers the last take of each group by prefix. Such a group serves a queue even if its turn is long in
-    coming."""
+    """Remembers the last take of each prefix group. A queue counts as served while such a group is active, even if it
+    waits long for its turn.
+    """
 
     def __init__(self) -> None:
         self._takes: OrderedDict[bytes, PrefixTake] = OrderedDict()

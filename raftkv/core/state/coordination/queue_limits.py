@@ -13,12 +13,12 @@ from raftkv.common.protocol.queue_keys import LIMITS, RATE_COUNT, Limits, RateCo
 from raftkv.core.state.record import ttl_of, value_of
 
 _JOB: Final = 10**12
-"""What one job counts in a `RateCount`."""
+"""The cost of one job, in the units of `RateCount.used`."""
 _UNUSED: Final = RateCount(0, 0)
 
 
 class TokenBucket:
-    """The rate of one queue, and how much of it takes have used."""
+    """Enforces the rate limit of one queue."""
 
     __slots__ = ("_capacity", "_per_ms", "_time_ms", "_used")
 
@@ -34,11 +34,11 @@ class TokenBucket:
 
     @property
     def refilled_ms(self) -> int:
-        """When an empty bucket has a token again."""
+        """The log time at which an empty bucket has a token again."""
         return self._time_ms - (self._capacity - self._used - _JOB) // self._per_ms
 
     def after_take(self, time_ms: int) -> tuple[RateCount, int]:
-        """Return the count after a take at this time, and the seconds for which the count matters."""
+        """Return the count after a take at this time, and the seconds until the bucket is full again."""
         used = self._used_at(time_ms) + _JOB
         return RateCount(time_ms, used), used // (1000 * self._per_ms) + 1
 
@@ -55,14 +55,17 @@ class QueueLimits:
         self.buckets: dict[bytes, TokenBucket] = {}
         """The buckets of the queues that have a rate."""
         self.reached_until: dict[bytes, int] = {}
-        """For people and metrics: the latest time at which each queue was, or will be, without an allowance. No result
-        may depend on it."""
+        """The latest time at which each queue was, or will be, at its limit. This is only for status output and
+        metrics: no operation's result may depend on it.
+        """
         self._dormant: set[bytes] | None = set()
-        """The names whose keys would be limits, until `enable` gives them their meaning. None from then on."""
+        """The queues whose limits were written before `enable` was called, and so are not enforced yet. None after
+        `enable`.
+        """
         self._throttled: dict[bytes, int] = {}
-        """The name of each queue whose jobs wait for a token -> when it has one."""
+        """Maps each queue whose jobs wait for a token to the time at which it gets one."""
         self._refills: list[tuple[int, bytes]] = []
-        """A heap of the items of `_throttled`. An item that is no longer there is dropped when its time has come."""
+        """A heap of the items of `_throttled`. Stale items are dropped when they become due."""
 
     def __contains__(self, name: bytes) -> bool:
         return name in self.by_name
@@ -74,7 +77,7 @@ class QueueLimits:
         return [*self.by_name]
 
     def enable(self) -> list[bytes]:
-        """Obey limits from now on. Returns the names of the queues whose limits were written earlier."""
+        """Enforce limits from now on. Returns the names of the queues whose limits were written earlier."""
         names, self._dormant = sorted(self._dormant or ()), None
         for name in names:
             self.update(name)
@@ -99,7 +102,8 @@ class QueueLimits:
 
     def _count_of(self, name: bytes) -> RateCount:
         record = self._find(name + RATE_COUNT)
-        # A count that was copied from another cluster may lie far in the future. Only its expiry ends it then.
+        # A count that was copied from another cluster may have a time far in the future. Ignore a count without a TTL,
+        # since it could block the queue for ever.
         count = decode_rate_count(value_of(record)) if record is not None and ttl_of(record) else None
         return _UNUSED if count is None else count
 
@@ -116,7 +120,7 @@ class QueueLimits:
         if bucket is not None and not bucket.tokens(time_ms):
             self.reached_until[name] = bucket.refilled_ms
         elif not self.allowance(name, running, time_ms) or self.reached_until.get(name, 0) > time_ms:
-            self.reached_until[name] = time_ms  # the time is earlier than before if the rate has been raised
+            self.reached_until[name] = time_ms  # this moves the time back if the rate has been raised
 
     def throttle(self, name: bytes, until_ms: int) -> None:
         """Let `pop_refilled` return the queue from this time on."""
@@ -130,7 +134,7 @@ class QueueLimits:
         return self._refills[0][0] if self._refills else None
 
     def pop_refilled(self, time_ms: int) -> list[bytes]:
-        """Return the throttled queues whose time has come, and forget them."""
+        """Remove and return the throttled queues that have a token again by this time."""
         names = []
         while self._refills and self._refills[0][0] <= time_ms:
             until_ms, name = heappop(self._refills)

@@ -11,7 +11,7 @@ class SortedNames:
     def __init__(self, names: list[bytes]) -> None:
         """`names` must be sorted and distinct."""
         self._chunks = [names[begin : begin + _CHUNK_NAMES] for begin in range(0, len(names), _CHUNK_NAMES)] or [[]]
-        """Only the sole chunk may be empty."""
+        """A chunk may be empty only if it is the only one."""
         self._bounds = [chunk[0] for chunk in self._chunks[1:]]
         """The lower bound of the names in each chunk but the first."""
 

@@ -32,6 +32,6 @@ def mark_of(store: Store, taken: bytes) -> StartedMark | None:
 
 
 def write_failure_record(store: Store, name: bytes, failed_id: bytes, mark: StartedMark, attempts: int) -> None:
-    """Record why the present revision has set a started job aside."""
+    """Write the failure record of a started job that the current revision has set aside."""
     record = mark.failure_record(to_etcd(store.revision), attempts)
     store.put_with_ttl(name + FAILURE_RECORDS + failed_id, record, FAILURE_RECORD_TTL_S, store.revision)

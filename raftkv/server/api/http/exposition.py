@@ -28,13 +28,13 @@ class Metric(NamedTuple):
 
 
 def metric(name: str, series: Series, key_ranges: KeyRanges | None = None) -> Metric:
-    """Give a declared metric its present values. Raises KeyError if the name is unknown."""
+    """Return a declared metric with these values. Raises KeyError if the name is unknown."""
     row = METRICS[name]
     return Metric(name, row.kind, row.help, series if isinstance(series, Mapping) else {"": series}, key_ranges)
 
 
 def readable(metrics: Iterable[Metric], rights: Rights) -> Iterator[Metric]:
-    """Yield the metrics without the series that describe keys which these rights do not allow to read."""
+    """Yield the metrics, omitting each series that describes keys which the caller may not read."""
     for each in metrics:
         if each.key_ranges is None:
             yield each
@@ -48,7 +48,7 @@ def readable(metrics: Iterable[Metric], rights: Rights) -> Iterator[Metric]:
 
 
 def private_names(metrics: Iterable[Metric]) -> set[str]:
-    """Return the names of the metrics of which `readable` shows no series to a caller without rights."""
+    """Return the names of the metrics that `readable` hides from a caller without rights."""
     return {each.name for each in metrics if each.key_ranges is not None}
 
 
@@ -92,5 +92,5 @@ def page(metrics: Iterable[Metric]) -> str:
 
 
 def values(metrics: Iterable[Metric]) -> dict[str, float]:
-    """Name with labels -> value."""
+    """Map each sample's name, with its labels, to its value."""
     return {each.name + key: value for each in metrics for key, value in each.samples.items()}

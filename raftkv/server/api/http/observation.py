@@ -1,4 +1,4 @@
-"""Shows Raft at work: the page / and its data, such as /raft.json and /doctor.json.
+"""Serves the status page at / and its data, such as /raft.json and /doctor.json.
 
 The data are an `ObservedCluster`: what can be seen of the cluster at one time (raftkv/server/web/observed.py). A member
 that gets a request for /raft.json asks the other members for their state. The page reads keys through the JSON gateway.
@@ -123,7 +123,7 @@ class Observation:
             else:
                 response.respond(200, encode(outcome), headers=_NOT_KEPT)
 
-        self._respond_later(response, respond)  # not under the replica's lock
+        self._respond_later(response, respond)  # use another thread, since this one holds the replica's lock
 
     def _show_usage(self, request: HttpRequest, response: Response) -> None:
         if caller := self._admit(request, response):
@@ -181,7 +181,9 @@ def _parameter(request: HttpRequest, name: str) -> bytes:
 
 
 def _encode_list(name: bytes, parts: Iterable[list[dict[str, Any]]]) -> bytes:
-    """Encode an object with one list part by part, so that only a few of its items are objects at a time."""
+    """Encode a JSON object that has a single list. The list is encoded in parts, so that only a few items exist as
+    Python objects at a time.
+    """
 
     def pieces() -> Iterator[bytes]:
         yield b'{"%s":[' % name

@@ -1,4 +1,4 @@
-"""The metrics of work queues and locks. Only the leader has them, since only it knows the present log time."""
+"""The metrics of work queues and locks. Only the leader reports them, since only it knows the present log time."""
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
@@ -38,7 +38,9 @@ class QueueReading(NamedTuple):
 
 
 def read_queues(server: Server) -> Iterator[QueueReading]:
-    """Read the queues at the leader. Waits for the replica's lock, in steps between which other work goes on."""
+    """Read the queues at the leader. Takes the replica's lock for a few queues at a time, so that other work can run in
+    between.
+    """
 
     def count(some: Iterable[bytes], machine: StateMachine) -> list[QueueReading]:
         time_ms = server.host.status().log_time_ms
@@ -66,7 +68,9 @@ def _read_queue(machine: StateMachine, name: bytes, time_ms: int) -> QueueReadin
 
 def read_outcomes(server: Server, named: int, names: list[bytes]) -> tuple[dict[bytes, Outcomes], Outcomes] | None:
     """Return the counts of these queues, and that of all others. Waits for the replica's lock. `named` is as in
-    `of_queues`: a page that never names a queue must not affect the counts of the page that does."""
+    `of_queues`: if it is 0, this only reads the totals, so that a scrape without queue labels does not disturb the
+    counts of one with labels.
+    """
 
     def read(machine: StateMachine) -> tuple[dict[bytes, Outcomes], Outcomes]:
         outcomes = machine.activity.job_outcomes
@@ -139,7 +143,7 @@ def _figures_by_label(readings: Iterable[QueueReading], named: int) -> dict[str,
 
 
 def _outcomes_by_label(figures: dict[str, _Figures], read: ReadOutcomes) -> dict[str, Outcomes]:
-    """The keys of the result are formatted by `labels`."""
+    """Return the finished and failed jobs for each label. The keys of the result are formatted by `labels`."""
     names = [name for label, each in figures.items() if label != OTHERS for name in each.names]
     if not figures or (report := read(names)) is None:
         return {}

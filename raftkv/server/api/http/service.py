@@ -130,8 +130,9 @@ class HttpApi:
             page(request, response)
 
     def _admit(self, request: HttpRequest, response: Response) -> bool:
-        """Return whether the request for a page that needs no user comes from a trusted source. If not, it has been
-        refused."""
+        """Check a request for a page that needs no login. Returns True if its source is trusted, and otherwise refuses
+        it.
+        """
         callers = self._server.callers
         caller = HttpCaller(request)
         try:
@@ -179,12 +180,14 @@ class HttpApi:
 
 
 def _show_variables(_: HttpRequest, response: Response) -> None:
-    """Serve /debug/vars, like Go's expvar. The page needs no login, so `cmdline` omits the arguments: they may be those
-    of any program."""
+    """Serve /debug/vars, like Go's expvar. The page needs no login, so `cmdline` omits the arguments: they could be
+    those of a program that embeds the node.
+    """
     limit = descriptor_limit()
     response.respond(200, json.dumps({"cmdline": ["raftkv"], "file_descriptor_limit": limit}).encode())
 
 
 def _refuse(_: HttpRequest, response: Response) -> None:
-    # Not 403: a member of etcd that still runs would stop, and log that it was removed and its data must be deleted.
+    # Do not respond with 403. An etcd member that is still running would then stop, and log that it was removed and its
+    # data must be deleted.
     response.respond(421, f"{ONLY_FOR_MEMBERS}\n".encode(), "text/plain")

@@ -57,7 +57,7 @@ class StreamMeter:
         at_end(call, partial(traffic.clients.disconnect, origin))
 
     def note_call(self, id: int, message: object, caller: Caller) -> None:
-        """Record the key of a pending `call`, and its renewals, once its message has been decoded."""
+        """Record the key and any lease renewals of a pending call, once its message has been decoded."""
         if pending := self.pending.get(id):  # a faulty client may use an id twice
             self.pending[id] = pending[0], pending[1], [classify.key_of_request(message)]
         if isinstance(message, wire.RenewLeasesRequest):

@@ -3,9 +3,10 @@
 An empty node cannot tell a first start from a lost disk. So it founds a cluster only if it has no evidence that a peer
 has data, and its `FoundingRule` is met.
 
-Under the rule ALL, a member that has not heard from all founders does not even vote. So a first leader needs a majority
-of which each member has found all founders empty. That majority overlaps the one that committed any earlier write, and
-the common member has polled the others after it lost that write.
+Under the rule ALL, a member does not even vote until it has heard from all founders. So the first leader needs a
+majority in which every member has found all founders empty. Suppose that an earlier cluster had committed a write. That
+majority overlaps the one that stored the write, so one of its members has lost the write and then polled the others. It
+would have found any surviving copy.
 """
 
 import math
@@ -86,7 +87,9 @@ class EmptyMember:
         self._permitted_until = -math.inf
         self._listen_s = listen_s
         self._peers_with_data = dict.fromkeys(stored.founders_with_data, b"")
-        """Peer that had data at the last contact -> its cluster id; empty if that cluster does not list this member."""
+        """Maps each peer that had data at the last contact to its cluster id, or to b"" if that cluster does not list
+        this member.
+        """
         self._empty_since: dict[int, float] = {}
         """Founder -> the time since which every poll has found it running and empty."""
         self._without_data: set[int] = set()
@@ -122,7 +125,7 @@ class EmptyMember:
         return tuple(sorted(stored.members.keys() - {stored.member_id, *self._empty_since}))
 
     def take_election(self) -> None:
-        """Record that this member has a term. A term begins only after a majority has granted its pre-votes."""
+        """Record that an election has been held. A term begins only after a majority has granted its pre-votes."""
         self._has_founding_begun = True
 
     def expects_cluster(self, stored: Identity, now: float) -> bool:
@@ -210,8 +213,8 @@ class EmptyMember:
     def _add_peer_with_data(self, stored: Identity, peer: int, cluster_id: bytes) -> Identity:
         self._peers_with_data[peer] = cluster_id
         if stored.members and peer not in stored.members:
-            # The peer is no founder, so this member has no address at which to poll it again. Store that the peer had
-            # data.
+            # The peer is not a founder, so this member has no address at which to poll it again. Store that the peer
+            # had data.
             return replace(stored, later_members=stored.later_members | {peer})
         return stored
 
@@ -248,8 +251,10 @@ def _without_cluster(stored: Identity) -> Identity:
 
 
 def check_place(stored: Identity, membership: Membership, status: wire.StatusReply) -> None:
-    """Raise Misplaced if a cluster with a leader has committed a member at this node's address that differs from the
-    stored one: it has another id, or it was added after this directory was created, or to another cluster."""
+    """Raise Misplaced if the stored identity does not match the member that a cluster has committed at this node's
+    address. That is so if the member has another id, was added after this directory was created, or belongs to another
+    cluster. Only a cluster with a leader counts.
+    """
     entry = entry_at(membership.address_of(membership.me), status)
     if entry is None or not status.leader_id or not status.cluster_id or entry.joined > status.commit_index:
         return

@@ -1,4 +1,4 @@
-"""Lets expensive writes enter the log in waves, one client's after another's, so that all other writes pass between.
+"""Proposes expensive writes in limited waves, round-robin by client, so that other writes can run between the waves.
 
 A member applies entries without interruption, and a write waits for all that are before it in the log. So this member
 keeps only one wave of expensive writes (costs.py) in flight. Safe from any thread.
@@ -20,7 +20,8 @@ WAVE_VISITS: Final = 20_000
 class Turn:
     client: Hashable
     cost: int
-    """The number of keys that the write visits. 0 for a cheap write that must not overtake its client's others."""
+    """The number of keys that the write visits. 0 for a cheap write that must not overtake its client's waiting writes.
+    """
     start: Callable[[], None]
     """Proposes the write. It must neither wait nor raise, and must cause one call of `Turns.end`."""
     is_started: bool = False
@@ -32,7 +33,8 @@ class Turns:
         self._lock = threading.Lock()  # guards the rest
         self.waiting: OrderedDict[Hashable, deque[Turn]] = OrderedDict()
         """The waiting writes of each client, with the next client first. A write stays here until its `start` has
-        returned, so a cheap write whose client is not listed can't overtake one."""
+        returned, so a cheap write can start at once if its client is not listed.
+        """
         self._cost_in_flight = 0
         self._is_starting = False
         """Whether a thread is starting the waiting writes."""
@@ -83,7 +85,8 @@ class Turns:
             if self._is_starting or self._next() is None:
                 return
             self._is_starting = True
-        # Not in this thread: if it is an event loop, it would apply the next wave before it reads other requests.
+        # Use another thread. If this one runs an event loop, it would apply the next wave before it reads other
+        # requests.
         self._run_in_background(self._start_waiting)
 
     def _start_waiting(self) -> None:

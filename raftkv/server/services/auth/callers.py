@@ -66,8 +66,9 @@ class Caller:
     """Whether the call began while authentication was off. Such a caller may do anything, but only until authentication
     is enabled."""
     lockout: Callable[[], str] = field(default=str, repr=False, compare=False)
-    """Returns why the caller loses all rights, instead of gaining them, if authentication is disabled
-    (`Callers.admit`); empty if it does not."""
+    """Returns why the caller would be locked out if authentication were disabled (`Callers.admit`), or "" if it would
+    get full access.
+    """
 
     @property
     def roles(self) -> frozenset[str]:
@@ -193,7 +194,7 @@ class Callers:
         if self.needs_init and self._needs_users(call):
             raise ONLY_ADMINISTRATOR.new()
         if self._trust is not None and self._trust.refusal(call.source):
-            if call.metadata(CLUSTER_HEADER):  # a member passes a request on
+            if call.metadata(CLUSTER_HEADER):  # the request is forwarded by a member
                 self.admit_member(call)
             self.refuse_untrusted(call)
 

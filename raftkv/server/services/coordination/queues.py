@@ -1,4 +1,4 @@
-"""Counts the jobs of work queues, for people and their programs, and for the budget of responses."""
+"""Counts the jobs of work queues, for the shell, the client library and a node's page."""
 
 from collections import deque
 from collections.abc import Iterable, Iterator
@@ -60,9 +60,10 @@ class Queues:
         self._proposer.read(read, caller, respond, keys=[name + JOBS + id, name + TAKEN + id] if id else [])
 
     def count_own_copy(self, caller: Caller, leader_time_ms: int, respond: Respond) -> None:
-        """Count the jobs of all queues, also without a leader, and respond with a list of encoded `QueuesResponse`
-        messages. A follower knows the log time only as of its last entry, so in an idle cluster the ages would stand
-        still without `leader_time_ms`."""
+        """Count the jobs of all queues in this member's local state, which needs no leader, and respond with a list of
+        encoded `QueuesResponse` messages. A follower knows the log time only as of its last entry, so in an idle
+        cluster the ages would stand still without `leader_time_ms`.
+        """
         run_steps(self._count(wire.QueuesRequest(holds=1), caller, leader_time_ms, serializable=True), respond)
 
     def _count(self, request: wire.QueuesRequest, caller: Caller, time_ms: int, serializable: bool) -> Steps[object]:

@@ -1,6 +1,6 @@
 """Wakes a thread when the rate of a queue allows the next job (waits.py).
 
-The member's ticks would be too coarse: they would cost a queue with one job a second a tenth of its rate.
+The member's ticks would be too coarse: a queue that is limited to one job per second would lose 10% of its rate.
 """
 
 import math
@@ -28,7 +28,7 @@ class RefillTimer:
                 self._condition.notify()
 
     def wait(self) -> bool:
-        """Wait for the time that is set, and forget it. Returns False after `stop`."""
+        """Wait until the timer is due, and clear it. Returns False after `stop`."""
         with self._condition:
             while not self._is_stopped and (seconds := self._due - time.monotonic()) > 0:
                 self._condition.wait(min(seconds, _LONGEST_WAIT_S))

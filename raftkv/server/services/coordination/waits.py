@@ -1,15 +1,15 @@
-"""Lets clients wait at the leader for a lock or a job. A wait is no entry of the log, and a change wakes one waiter.
+"""Lets clients wait at the leader for a lock or a job. Waiting adds no log entry, and a change wakes one waiter.
 
-The waiter for a lock has a ticket in the state. It is told when that ticket holds the lock.
+The waiter for a lock has a ticket in the state. The leader wakes it when that ticket holds the lock.
 
 The workers of a queue wait in turn. For each free job, the first worker is told to take the job, and the job counts as
 *offered* until a job is taken. The worker itself proposes the operation that takes the job, in its session. If the
-leader proposed it, a worker that has died or given up would get the job, and keep it from the others for the time of a
-lease. An offer that is not accepted soon goes to two more workers, so that many dead workers delay a job little more
-than a single one.
+leader proposed it, a worker that has died or given up would get the job, and block it until its lease expires. An offer
+that is not accepted soon goes to two more workers, so that many dead workers delay a job little more than a single one.
 
-A worker of a group by prefix waits once for the prefix, and gets the offers that a queue's own workers leave. A job
-that a limit holds back is not offered. Time alone lets a rate allow the next job, so a timer is set for that moment.
+A worker that serves a prefix registers once for that prefix, and gets an offer only if no worker waits for the queue by
+name. A job that a limit holds back is not offered. A rate limit frees a job without any log entry, so a timer is set
+for that moment.
 """
 
 import math
@@ -39,7 +39,7 @@ class Waiter:
     name: bytes
     """The name of a lock or a queue, or the names of several queues (`join_names`)."""
     lease: int
-    """The lease of the waiter's ticket; 0: it waits for a job."""
+    """The lease of the waiter's ticket, or 0 if the waiter wants a job."""
     is_shared: bool
     wake: Callable[[int], None]
     """Called once, unless the waiter is removed first, with the revision of a `Wakeup` (raft.proto). Must not block."""
@@ -94,12 +94,16 @@ class _PrefixWaiters:
 
 
 class _LogClock:
-    """Estimates the leader's present log time, never too high. Within a term, it runs like the monotonic clock."""
+    """Estimates a lower bound of the leader's current log time. Within a term, log time advances with the monotonic
+    clock.
+    """
 
     def __init__(self) -> None:
         self._term = 0
         self._ahead_ms = -math.inf
-        """The log time minus the monotonic time. Each known log time is a little old, so the highest value is best."""
+        """The log time minus the monotonic time. Each known log time is a little old, so the highest difference is the
+        most accurate.
+        """
 
     def now_ms(self, term: int, known_ms: int) -> int:
         monotonic_ms = 1000 * time.monotonic()
@@ -180,7 +184,7 @@ class Waits:
                     del self._of_queues[name]
 
     def follow(self, machine: StateMachine) -> None:
-        """Wake the waiters whose turn has come by the changes since the last call."""
+        """Wake the waiters that can proceed because of the changes since the last call."""
         if keys := machine.tickets.changed:
             machine.tickets.changed = [] if self._of_tickets else None
             for key in keys:
@@ -210,7 +214,7 @@ class Waits:
         if not machine.jobs.limits.buckets:
             return machine.time_ms
         status = self._proposer.host.status()
-        if not status.serving or not status.log_time_ms:  # the log time stands still, or is another member's
+        if not status.serving or not status.log_time_ms:  # the log time is not advancing, or another member sets it
             return machine.time_ms
         return self._clock.now_ms(status.term, max(machine.time_ms, status.log_time_ms))
 

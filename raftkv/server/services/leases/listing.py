@@ -31,7 +31,7 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 _IDS_AT_ONCE: Final = 1024
 """The most ids that are encoded in one step, which takes about a millisecond."""
 _KEYS_AT_ONCE: Final = 512
-"""The same for the keys that are checked against a user's rights."""
+"""The most keys that are checked against a user's rights in one step."""
 
 type _Filter = Rights | None
 """The rights by which a list is filtered; None for the complete list."""
@@ -48,7 +48,7 @@ class LeaseListing:
         self._in_background = in_background(run_in_background)
         self._lock = threading.Lock()  # guards the rest
         self._waiting: dict[_Filter, list[Respond]] = {}
-        """The callers that wait for each list, the longest wait first."""
+        """The callers that wait for each list, with the longest-waiting list first."""
         self._is_listing = False
 
     def read(self, caller: Caller) -> Steps[object]:
@@ -85,8 +85,9 @@ class LeaseListing:
         return head, [list(machine.leases), *deadlines]
 
     def _await_next_list(self, rights: _Filter, respond: Respond) -> None:
-        """Let `respond` get the next list. The list that is being made would not do, since it may lack writes that
-        preceded this call."""
+        """Pass the next list to `respond`. The list in progress can't be used, since it may lack writes that preceded
+        this call.
+        """
         with self._lock:
             self._waiting.setdefault(rights, []).append(respond)
         self._begin_next()
@@ -123,7 +124,9 @@ def _filter_for(caller: Caller) -> _Filter:
 
 
 def _readable(chunks: list[Sequence[int]], leases: Leases, rights: _Filter, pause: Callable[[], None]) -> Iterator[int]:
-    """Yield the ids that pass the filter. It goes by the keys that a lease has when its turn comes."""
+    """Yield the ids that pass the filter. Each lease is checked against its current keys, not those at the time of the
+    copy.
+    """
     if rights is None:
         yield from chain.from_iterable(chunks)
         return

@@ -24,7 +24,9 @@ MAX_HOLDS: Final = 100
 """The most holds that a response lists for one queue, or for all locks."""
 _MAX_EXAMINED: Final = 2000
 _AT_LIMIT_MS: Final = 60_000
-"""A queue counts as at its limit for this long after it was. Between two takes, even a busy queue is below it."""
+"""A queue is reported as at its limit for this long after it last was, since even a busy queue drops below the limit
+between two takes.
+"""
 _DJANGO_ID: Final = re.compile(rb"[0-9a-f]{32}")
 _MAX_PATH_BYTES: Final = 255
 
@@ -144,7 +146,8 @@ def _add_blockage(health: wire.QueueHealth, machine: StateMachine, name: bytes, 
 
 
 def _below_limits_ms(machine: StateMachine, name: bytes, time_ms: int) -> int:
-    """Return for how long the limits of a queue with free jobs have allowed a take, or `sys.maxsize`."""
+    """Return how long a queue with free jobs has been below its limits, or `sys.maxsize` if it has never
+    reached them."""
     if not machine.jobs.takeable(name, time_ms):
         return 0
     until_ms = machine.jobs.limits.reached_until.get(name)
@@ -152,8 +155,9 @@ def _below_limits_ms(machine: StateMachine, name: bytes, time_ms: int) -> int:
 
 
 def _unserved_by_prefix_ms(machine: StateMachine, name: bytes, time_ms: int) -> int:
-    """Return the time since a group whose prefix covers the queue has last taken a job of any queue; 0 if it still has
-    that job, and `sys.maxsize` if there is no such group."""
+    """Return the time since a prefix group that covers this queue last took a job from any queue. Returns 0 if the
+    group still holds that job, and `sys.maxsize` if there is no such group.
+    """
     takes = machine.jobs.served_prefixes.last_takes(name)
     if any((hold := machine.find(take.hold)) and lease_of(hold) == take.lease for take in takes):
         return 0

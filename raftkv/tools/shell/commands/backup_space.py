@@ -34,12 +34,12 @@ s."""
 
 
 def check_space(cluster: Cluster, directory: str, size: int, keep: int) -> dict[Path, int]:
-    """Raise NotApplied unless a backup of `size` bytes leaves the nodes enough disk space. `size` is that of the plain
-    form, since it is not known yet how well the data compresses.
+    """Raise NotApplied unless a backup of `size` bytes leaves the nodes enough disk space. `size` is the uncompressed
+    size, since it is not known yet how well the data compresses.
 
-    With `keep`, this returns the old backups that may have to be deleted to free that space, each with the size of the
-    new file above which it must go. They are deleted only once the new backup is complete, since that backup may still
-    fail. Until then, the new backup may take half of the space that is reserved for the nodes.
+    With `keep`, this returns the old backups that may have to be deleted to free that space, each with a threshold: it
+    is deleted if the new file turns out larger than that. They are deleted only once the new backup is complete, since
+    that backup may still fail. Until then, the new backup may take half of the space that is reserved for the nodes.
     """
     reserve = LOG_RESERVE_BYTES + COPIES_ON_DISK * size
     try:
@@ -79,7 +79,9 @@ def check_space(cluster: Cluster, directory: str, size: int, keep: int) -> dict[
 
 
 def _may_be_much_larger(old: Path, size: int) -> bool:
-    """Compare the plain sizes, since a small compressed file may have far more keys than the new backup."""
+    """Whether an old backup may be much larger than the new one. This compares the uncompressed sizes, since a small
+    compressed file may have far more keys.
+    """
     with suppress(OSError):  # it may belong to another user
         if (old_size := plain_size(old)) is not None:
             return old_size > _MAX_SHRINKAGE * size

@@ -100,7 +100,7 @@ class _Backlog:
         self.written = start(self._write_all)
 
     def add(self, piece: bytes) -> None:
-        """Raises OSError if an earlier piece could not be written."""
+        """Queue a piece for writing. Raises OSError if an earlier piece could not be written."""
         while self._pieces.qsize() >= _BACKLOG_PIECES and not self.written.done():
             timed_waits.is_done(self.written, 0.01)
         if self.written.done():

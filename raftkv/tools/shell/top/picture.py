@@ -167,7 +167,7 @@ def _event_line(event: ObservedEvent, offset: float) -> str:
 
 
 def _effects(event: ObservedEvent) -> dict[str, str]:
-    """Say what a configuration's entry does, by the names of the event's details."""
+    """Describe the effects of a configuration entry, keyed by the kind of change."""
     if event["kind"] != "configuration":
         return {}
     return {
