@@ -68,7 +68,8 @@ def prefix_to_delete(prefix: str | bytes) -> bytes:
 
 
 def warn_if_pattern(prefix: str | bytes) -> None:
-    """Warn if the prefix looks like a glob pattern. Call this only if it is unlikely to match any key."""
+    """Warn if the prefix looks like a glob pattern.
+    Call this only if the prefix has matched no key, or is unlikely to."""
     if b"*" in as_bytes("prefix", prefix):
         _explain_prefix()
 
@@ -99,7 +100,8 @@ def _unbound(function: object) -> object:
 
 def code_flags(function: object) -> int:
     """Return the flags of the code that a call runs, such as `inspect.CO_GENERATOR`; 0 if that code is not known.
-    Unlike `inspect`, this does not believe an object that shows the code of a function which it wraps."""
+    Unlike `inspect`, this ignores a wrapper object that exposes the code of the function which it wraps.
+    """
     inner = _unbound(function)
     return inner.__code__.co_flags if type(inner) is FunctionType else 0
 

@@ -2,7 +2,8 @@
 
 An import is not reentrant. A signal handler that interrupts it finds a partial module, and a process that is forked
 during it waits for the module's lock for ever. So these modules are imported before a fork, and in a program that has
-signal handlers when it creates a client. `get`, `set` and `close` must need none of them, for handlers that come later.
+signal handlers when it creates a client. `get`, `set` and `close` must not need any of them, so that they also work in
+handlers that are installed later.
 """
 
 import logging  # noqa: F401  its own hook for forks takes a lock that imports need, so it has to run after ours
@@ -46,7 +47,8 @@ FEATURES: Final = [
     "raftkv.wire.etcd.rpc_pb2",
 ]
 LAZY_MODULES: Final = [*FEATURES, "raftkv.client.backup_file"]
-"""A backup needs a node's storage code, which is too large to import in advance."""
+"""All lazily imported modules. backup_file is never imported in advance, since it needs the node's large storage code.
+"""
 
 
 @cache

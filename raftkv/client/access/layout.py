@@ -61,7 +61,8 @@ def revocation_list_for(ca: Path | None, cert: Path | None) -> Path | None:
 
 def member_holder(id: int) -> str:
     """Return the name in a member's certificates. It has a dot, which no application's name has, so these certificates
-    log in as no user."""
+    can't be used to log in as a user.
+    """
     return f"raftkv.member-{id}"
 
 

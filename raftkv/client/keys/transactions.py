@@ -224,7 +224,9 @@ def transaction_request(
 
 
 def as_operations(name: str, parts: Operation | Iterable[Operation]) -> list[Operation]:
-    """Check the operations of a branch, and return them as a list. Jobs with an ordering key learn their positions."""
+    """Check the operations of a branch, and return them as a list. Each job with an ordering key gets its position in
+    the branch.
+    """
     operations = _each(name, parts, "operation")
     for position, part in enumerate(operations):
         if isinstance(part, PutJob) and part.order is not None:
@@ -324,7 +326,7 @@ class Outcome:
 
     @cached_property
     def _by_key(self) -> dict[bytes, Entry | None]:
-        """The entries that were found, and None for the other keys with which a range begins."""
+        """The entries that were found, by key. The start key of each range maps to None if it was not found."""
         missing = dict.fromkeys(each.key for each in self._ranges)
         return missing | {entry.key: entry for entry in reversed(self.entries)}
 

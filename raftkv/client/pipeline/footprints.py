@@ -1,4 +1,4 @@
-"""Tells which keys a call may write or read, so that a read waits only for the writes that may affect it."""
+"""Computes which keys a call may write or read, so that a read waits only for the writes that may affect it."""
 
 __lazy_modules__ = ["raftkv.common.protocol.requests", "raftkv.wire.etcd.rpc_pb2"]
 
@@ -31,9 +31,11 @@ _OF_PREFIX: Final = codes_where(lambda row: row.signature._fields[:1] == ("prefi
 _OF_NAME: Final = codes_where(lambda row: row.signature._fields[:1] == ("name",))
 """The operations of locks and queues, whose keys begin with `<name>/`."""
 _ACQUISITIONS: Final = codes_where(lambda row: {"lease", "ttl", "process"} <= {*row.signature._fields})
-"""The operations of `acquire` and `take`. These calls may wait for any time, so nothing is ordered after them."""
+"""The operations of `acquire` and `take`. These calls may block indefinitely, so reads do not wait for them."""
 _MAX_INDEXED_KEYS: Final = 10_000
-"""A larger bulk write counts as the range from its lowest to its highest key, since indexing them would take long."""
+"""A bulk write of more keys counts as the range from its lowest to its highest key, since indexing each key would take
+too long.
+"""
 
 
 def written_by(call: PendingCall) -> Footprint:
@@ -63,7 +65,8 @@ def _written_by(code: int, key: bytes, value: bytes) -> Footprint:
 
 
 def read_by(call: PendingCall) -> Footprint:
-    """Return the keys whose present state a call other than a write reads. Renewals and waits read none."""
+    """Return the keys whose current state a call reads. The call must not be a write.
+    Renewals and waits read no keys."""
     if call.code == KEYS:
         return _below(call.key)
     if call.code != CALL:
@@ -95,8 +98,9 @@ def read_by(call: PendingCall) -> Footprint:
 
 
 def _written_by_request(kind: int, message: bytes) -> Footprint:
-    """A revocation does not count, although it deletes keys. The client makes revocations in the background, and
-    cannot know their keys, so each would hold up all reads."""
+    """Return the keys that a request of etcd's API may change. Revocations are ignored, although they delete keys. The
+    client makes revocations in the background, and cannot know their keys, so each would hold up all reads.
+    """
     if kind == RequestKind.PUT:
         return Footprint([PutRequest.FromString(message).key])
     if kind == RequestKind.DELETE_RANGE:

@@ -1,4 +1,4 @@
-"""Recognizes that an interrupt or a cancellation is ending the program's code.
+"""Detects that the caller is unwinding because of an interrupt or a cancellation.
 
 A holder then waits only briefly for its release (`LeaseRenewer.release_timeout`), and the background thread does the
 rest.

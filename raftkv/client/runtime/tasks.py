@@ -1,9 +1,9 @@
-"""What a coroutine of the client may wait for, so that `Client` and `AsyncClient` can share it.
+"""Waiting primitives for the coroutines that `Client` and `AsyncClient` share.
 
-Such a coroutine awaits only the store's calls and the functions of this module. Then it runs in three places: in a task
-of asyncio, on a caller's thread, where each wait blocks (`run_blocking`), and on the client's background thread,
-one at a time (background.py). A `Client` has no event loop of asyncio: under gevent, that would have to
-share one thread of the system with the program's loop, which asyncio does not allow.
+Such a coroutine awaits only the store's calls and the functions of this module. It can then run in an asyncio task, on
+a caller's thread (`run_blocking`, where each wait blocks), or on the client's background thread (background.py). A
+`Client` has no event loop of asyncio: under gevent, that would have to share one OS thread with the program's loop,
+which asyncio does not allow.
 """
 
 __lazy_modules__ = ["asyncio"]
@@ -54,7 +54,7 @@ class Signal:
         return self._is_set
 
     def set(self, value: object = None) -> None:
-        """Wake all waiters. The first value stays."""
+        """Wake all waiters. If the signal is already set, it keeps its first value."""
         if not self._is_set:
             self.value = value  # first: another thread reads it as soon as it sees `_is_set`
             self._is_set = True
@@ -100,7 +100,7 @@ class Task:
         self._is_awaited = is_awaited
 
     def end(self, result: object, error: BaseException | None) -> None:
-        # A traceback refers to this task, so only that of an unexpected error is kept.
+        # Drop the traceback of an expected error, since it refers to this task and would form a cycle.
         if isinstance(error, asyncio.CancelledError):
             error = asyncio.CancelledError()
         self.error = error._copy() if isinstance(error, Error) else error
@@ -181,7 +181,8 @@ def asyncio_loop() -> asyncio.AbstractEventLoop:
 
 def running_loop() -> asyncio.AbstractEventLoop | None:
     """Return the event loop that is certain to be running the caller, or None. Under gevent it is always None, since a
-    loop that sleeps counts as running in all greenlets."""
+    sleeping loop appears to be running in every greenlet.
+    """
     return None if has_greenlets() else asyncio._get_running_loop()
 
 

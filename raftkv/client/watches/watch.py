@@ -118,8 +118,9 @@ class Watch(Blocking[AsyncWatch]):
     def __init__(self, portal: Portal, twin: AsyncWatch) -> None:
         super().__init__(portal, twin)
         self._events: deque[Event] = deque()
-        """The next events. The background thread adds them here. If it returned them to the waiting thread, they could
-        be lost if Ctrl-C interrupted that thread."""
+        """The next events. The background thread adds them here. Passing them as a return value could lose them if
+        Ctrl-C interrupted the waiting thread.
+        """
         self._is_closed = False
         portal.run(twin.__aenter__())
 

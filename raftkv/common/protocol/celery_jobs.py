@@ -1,5 +1,6 @@
-"""What a node knows of the jobs and keys of contrib/celery, for its figures of a queue and its count of leases, and
-what the commands know of them. No result of the state machine depends on it."""
+"""Parses the jobs and keys of contrib/celery, for a node's queue statistics and lease counts, and for the shell's
+commands. No result of the state machine depends on this module.
+"""
 
 import json
 import re
@@ -113,7 +114,7 @@ def eta_of(name: bytes, value: bytes, get: Callable[[bytes], bytes | None]) -> f
 
 
 def task_of(name: bytes, value: bytes, get: Callable[[bytes], bytes | None]) -> tuple[str, str] | None:
-    """Return a task's name and id as printable text; None if the job is no task. `get` returns a key's value."""
+    """Return a task's name and id as printable text; None if the job is not a task. `get` returns a key's value."""
     end = _end_of_message(name, value, get)
     if not (found := _HEADERS.search(end)):
         return None
@@ -125,7 +126,7 @@ def task_of(name: bytes, value: bytes, get: Callable[[bytes], bytes | None]) -> 
 
 
 def _end_of_message(name: bytes, value: bytes, get: Callable[[bytes], bytes | None]) -> bytes:
-    """Return the part of a message that has its headers; empty if the job is not one of Celery."""
+    """Return the part of a message that has its headers; empty if the job is not Celery's."""
     if _QUEUES not in name:
         return b""
     if POINTER.fullmatch(value):

@@ -1,4 +1,4 @@
-"""What clients are told by nodes that do not serve them yet, because their cluster is not founded."""
+"""The messages with which nodes refuse clients while their cluster is not founded yet."""
 
 from collections.abc import Iterable
 from typing import Final

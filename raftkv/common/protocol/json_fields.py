@@ -1,5 +1,6 @@
-"""Checks values of the JSON in a file. A right checksum proves only that the bytes are those that were written: a
-person who edits the file, or a snapshot from elsewhere, can have any content."""
+"""Checks values of the JSON in a file. A valid checksum proves only that the file is intact. A file that was edited by
+hand, or a snapshot from elsewhere, can still have any content.
+"""
 
 import struct
 from typing import Final
@@ -31,9 +32,10 @@ def bounded(text: str, max_bytes: int) -> str:
 
 
 def mark_cut(text: str, max_bytes: int) -> str:
-    """Prepare a result of `bounded` for a reader: end it with an ellipsis if it may have been cut.
+    """Add an ellipsis to a result of `bounded` if it may have been truncated.
 
-    A record does not say whether it was. So a text that is long enough loses its last character in any case, which
-    makes the ellipsis true."""
+    Records do not store whether it was. So the ellipsis always replaces the last character of a text near the limit,
+    and something is then really omitted.
+    """
     may_be_cut = len(text.encode()) > max_bytes - _MAX_CHARACTER_BYTES
     return f"{text[:-1]}…" if may_be_cut else text

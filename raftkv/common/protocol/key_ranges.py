@@ -35,7 +35,8 @@ def describe_keys(key: bytes, end: bytes) -> str:
 
 def quoted(name: bytes, max_bytes: int = _SHOWN_BYTES) -> str:
     """Quote a key or a name for an error. Clients search errors for phrases, and split them at "; ". So spaces are
-    escaped too: no key can pass for a part of the message."""
+    escaped too: no key can be mistaken for a part of the message.
+    """
     is_cut = len(name) > max_bytes
     try:
         # Unless its input is final, the decoder leaves out a character that the cut has split.

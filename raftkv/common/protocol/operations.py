@@ -123,7 +123,7 @@ class Row:
 
 
 def _of_worker(name: str, signature: type[Any], returns: Returns, version: int) -> Row:
-    """Return the row of an operation for locks or jobs, which a client holds by a lease or wants to hold."""
+    """Return the row of an operation that acquires, uses or releases a lock or a job."""
     return Row(name, signature, returns, Needs.READ_WRITE, version, limits_key=False, has_reserve=True)
 
 
@@ -300,7 +300,7 @@ class Batch:
     """The client has the results of all lower sequence numbers, so the session can forget them."""
 
 
-# Never changed, but not frozen: that would slow down each put of etcd's API on each member.
+# Treat this as immutable. It is not frozen, since that would slow down each put of etcd's API on each member.
 @dataclass(slots=True, unsafe_hash=True)
 class Result:
     status: Status

@@ -1,10 +1,11 @@
 """Encodes and decodes the most frequent messages as protobuf's library does. All hand-written protobuf is here.
 
-The library looks up each field by its name. The functions for etcd's API take a third to two thirds of its time even in
-plain Python. Those for AppendEntries are faster only if the entries are large (a tenth more puts of 64 KB) or they are
-compiled. A decoder returns None for anything unusual or malformed, and leaves it to the library.
+The library looks up each field by its name. The functions for etcd's API take a third to two thirds of the library's
+time, even in plain Python. Those for AppendEntries are faster only if they are compiled, or if the entries are large
+(10% more puts per second at 64 KB). A decoder returns None for anything unusual or malformed, and leaves it to the
+library.
 
-Before each field stands its tag: the field's number in the .proto file times 8, plus 2 for text, bytes or a message.
+Each field begins with its tag: the field's number in the .proto file times 8, plus 2 for text, bytes or a message.
 """
 
 from typing import Final

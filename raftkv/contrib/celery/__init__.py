@@ -59,7 +59,7 @@ def _prepare_worker() -> None:
     keep_unusable_tasks()
     prepare_task_consumers()
     hide_passwords_from_django()  # a worker may import Django after this package
-    # Celery lets a new worker ask the others which tasks are revoked only with certain brokers. Add raftkv to them.
+    # At its start, a worker asks the others which tasks are revoked, but only with the brokers in this set. Add raftkv.
     if "raftkv" not in Mingle.compatible_transports:
         Mingle.compatible_transports.add("raftkv")
         # Go on if the store is full: only workers can empty it.

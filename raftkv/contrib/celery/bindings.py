@@ -1,8 +1,8 @@
 """Stores bindings and the arguments of queues, and deletes the queues that have expired.
 
-A binding is the key `bindings/<exchange>/<queue>/<routing key>`. If its queue expires, a second key stands beside it.
-That key has the queue's lease, which each use renews. The arguments of a queue are in its binding to the default
-exchange.
+A binding is the key `bindings/<exchange>/<queue>/<routing key>`. If the queue has an expiry, each binding has a second
+key, which is attached to the queue's lease. Each use of the queue renews that lease. The arguments of a queue are in
+its binding to the default exchange.
 """
 
 import logging
@@ -90,13 +90,13 @@ class Bindings:
             self._delete(key)
 
     def forget_all(self) -> None:
-        """Forget what this connection has declared or read, because a test has got an empty cluster."""
+        """Forget what this connection has declared or read, because a new test has begun with an empty cluster."""
         self._arguments.clear()
         self._rows.clear()
         self._cached_arguments.cache_clear()
 
     def store_all(self) -> None:
-        """Store this connection's bindings again, because a test has got an empty cluster."""
+        """Store this connection's bindings again, because a new test has begun with an empty cluster."""
         self._cached_arguments.cache_clear()
         for queue, rows in self._rows.copy().items():
             self._write(queue, rows.copy())
@@ -106,7 +106,7 @@ class Bindings:
 
     def renew(self, queue: str) -> None:
         if self._expires(queue):
-            with suppress(StoreFull):  # a consumer has to go on, since it makes space
+            with suppress(StoreFull):  # a consumer must continue, since it frees space
                 self._write(queue, self._rows[queue].copy() or {self._key(queue, "", ""): ()})
 
     def keep(self, queue: str) -> Callable[[], None]:
@@ -214,7 +214,7 @@ class Bindings:
         return any(call(run_on_store, client, has_lease, name, ttl) for ttl in ttls)
 
     def _delete_queue(self, queue: str, bindings: list[Entry]) -> None:
-        """Deletes in several transactions, and stops if a client declares or renews the queue meanwhile."""
+        """Delete a queue in several transactions. Stops if a client declares or renews the queue meanwhile."""
         client = self._broker.client
         name = self._broker.queue_key(queue).encode()
         keys = call(client.keys, name + b"/.") + call(client.keys, self._broker.pieces_of(queue))

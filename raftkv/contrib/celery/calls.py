@@ -65,17 +65,19 @@ class Purpose(Enum):
 
 
 def call[T](function: Callable[..., T], *arguments: Any, **options: Any) -> T:
-    """Make an idempotent call. Within a worker's task it outlasts an outage, an overload, a refusal and a full
+    """Make an idempotent call. Within a worker's task it waits through an outage, an overload, a refusal and a full
     store, since Celery would drop the task's result, its retry or the rest of its chain. Elsewhere it raises, and
-    Celery's settings decide whether it is repeated."""
+    Celery's settings decide whether it is repeated.
+    """
     attempt = partial(_call_unless_full, partial(function, *arguments, **options))
     return _despite_time_limit(_wait_until_accepted, attempt) if _runs_task() else attempt()
 
 
 def await_client(url: str, options: Mapping[str, Any], role: str = "") -> Client:
-    """Return the shared client. A worker that is at a task waits until the client can be created: each new process of
-    the pool reads the profile, which may be half copied or unreadable during its renewal."""
-    __traceback_hide__ = True  # from error reports, since the options may have the URL's password
+    """Return the shared client. A worker that is processing a task waits until the client can be created: each new
+    process of the pool reads the profile, which may be half copied or unreadable during its renewal.
+    """
+    __traceback_hide__ = True  # hide this frame from error reports, since the options may contain the password
     shared = TaskClient(url, options, role)
 
     def attempt() -> Client:

@@ -156,7 +156,8 @@ class Backend(KeyValueStoreBackend):
             self.set(key, value)
 
     def _is_final(self, value: bytes) -> bool:
-        """Whether the task has ended. One that a worker did not know is only set aside, and may still run."""
+        """Whether the task has ended.
+        NotRegistered does not count: such a task is only set aside, and may still run."""
         meta = self.decode_result(value)
         return meta["status"] in states.READY_STATES and not isinstance(meta["result"], exceptions.NotRegistered)
 
@@ -172,7 +173,7 @@ class Backend(KeyValueStoreBackend):
         write(Purpose.WORK, prolong)
 
     def keep_through_outages(self, keys: Sequence[bytes]) -> None:
-        """Let the time to live of these keys and their pieces stand still while the cluster is down."""
+        """Make the TTL of these keys and their pieces pause while the cluster is down."""
         for some in batched(keys, _READ_AT_ONCE):
             names = [self.prefix + key for key in some]
             for key, value in zip(some, call(self.client.get_many, names), strict=True):

@@ -11,6 +11,6 @@ from raftkv.contrib.error_reports import hide_passwords_from_django
 
 __all__ = ["Cache", "TaskBackend"]
 
-if django.VERSION < (6, 1):  # with those, `aincr` would silently lose increments
+if django.VERSION < (6, 1):  # with older versions, `aincr` would silently lose increments
     raise ImproperlyConfigured(f"raftkv needs Django 6.1 or newer, not {django.__version__}: pip install -U Django")
 hide_passwords_from_django()

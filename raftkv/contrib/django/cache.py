@@ -31,7 +31,7 @@ from raftkv.contrib.django.cache_space import admit
 from raftkv.contrib.django.checks import SENTRY_HINT, SENTRY_PROBLEM, breaks_sentry
 
 _STEP_KEYS: Final = 500
-"""The keys that are sent at once. The calls of other clients would queue behind a hundred thousand."""
+"""The most keys that are sent at once, so that a huge batch does not delay other clients."""
 _TOO_LARGE: Final = "RESOURCE_EXHAUSTED", "INVALID_ARGUMENT"
 _SESSION: Final = re.compile(r"django\.contrib\.sessions\.cache(?!d_db)")
 """Matches the start of the key of a session whose only copy is in the cache."""
@@ -59,7 +59,9 @@ def _pickled(value: Any) -> bytes:
 def _in_outage[Method: Callable[..., Any]](
     fallback: Callable[..., Any] = lambda *_, **__: None,
 ) -> Callable[[Method], Method]:
-    """With IGNORE_EXCEPTIONS, a method that can't reach the cluster returns what `fallback` does for its arguments."""
+    """With IGNORE_EXCEPTIONS, a method that can't reach the cluster returns the result of `fallback` for the same
+    arguments.
+    """
 
     def decorate(method: Method) -> Method:
         @wraps(method)
@@ -102,7 +104,7 @@ class Cache(BaseCache):
         return fitting(self._prefix + self.make_and_validate_key(key, version=version))
 
     def get_backend_timeout(self, timeout: Any = DEFAULT_TIMEOUT) -> float | None:
-        """The time to live; None: for ever; 0: the key expires at once."""
+        """Return the time to live in seconds. None means that the key never expires, and 0 that it expires at once."""
         seconds = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
         return None if seconds is None else storable(max(float(seconds), 0))
 
@@ -167,7 +169,7 @@ class Cache(BaseCache):
         return _Entry(key, self._key(key, version), _pickled(value), is_essential)
 
     def _without_space(self, entries: Iterable[_Entry]) -> list[_Entry]:
-        """Return the entries that would take the last quarter of the store, and may not."""
+        """Return the entries that are refused because they would use the last quarter of the store."""
         if not (optional := [entry for entry in entries if not entry.is_essential]):
             return []
         admitted = admit(self._client, self._prefix, [len(entry.name) + len(entry.data) for entry in optional])
@@ -191,8 +193,9 @@ class Cache(BaseCache):
         return self._client.transaction(Exists(name), Put(name, _pickled(value), ttl=ttl)).succeeded
 
     def _drop_refused(self, failures: Iterable[tuple[_Entry, Error]]) -> None:
-        """Where a value was refused because it does not fit, delete the old one, which is outdated. Then raise any
-        other error, and any error for a session."""
+        """Delete the outdated value of each key whose new value did not fit. Then raise any other error, and any error
+        for a session.
+        """
         outdated = []
         others = []
         for entry, error in failures:

@@ -1,10 +1,10 @@
 """The processes, threads and signals of `raftkv_worker`.
 
-The first process takes the jobs and renews their leases. It runs no task, since one that keeps the interpreter's lock
-(GIL) would stop the renewals. Each of its threads hands its tasks to one thread of a child, through a pipe.
+The first process takes the jobs and renews their leases. It runs no task, since a task that holds the GIL would stop
+the renewals. Each of its threads hands its tasks to one thread of a child, through a pipe.
 
-Python lets only the main thread handle signals. So that tasks can, each queue gets a child of its own, and not a
-thread. The processes act as one: all stop when one of them does, and none outlives the first.
+Python lets only the main thread handle signals. Tasks may need signals, so each queue gets its own child process
+instead of a thread. The processes act as one: all stop when one of them does, and none outlives the first.
 """
 
 __lazy_modules__ = ["ctypes"]
@@ -133,7 +133,7 @@ class Worker:
                 while child.is_alive():  # a process that C code has forked may keep the pipe open
                     if pipe.poll(1):
                         return pipe.recv_bytes().decode(errors="replace") or None
-            self._stop.set()  # first, or an idle thread would take the returned job, and use up another attempt
+            self._stop.set()  # do this first, or an idle thread would take the returned job and use up another attempt
             raise _ChildEnded
 
         with pipe:
@@ -143,7 +143,8 @@ class Worker:
                 self._failure = f"the process of the queue {child.name} has ended during a task"
 
     def _serve_in_child(self, *pipes: Connection) -> None:
-        # multiprocessing has made `fork`, with which it has started this process, the default for the tasks.
+        # Restore the start method. multiprocessing has made `fork` the default, since it has started this process that
+        # way.
         multiprocessing.set_start_method(self._start_method, force=True)
         self._close_pipes()
         self._pipes += pipes

@@ -50,7 +50,7 @@ from raftkv.core.raft.tracker.timeout import AdaptiveTimeout
 from raftkv.core.raft.types import Entry, HardState, LogPosition, Proposal, SnapshotMeta, payload_bytes
 
 _VOTERS_SYNC: Final = 1.5
-"""The time that a candidate allows for the voters' syncs, as a multiple of its own: sync times vary."""
+"""The time that a candidate allows for the voters' syncs, as a multiple of its own sync time, since sync times vary."""
 
 
 @dataclass(slots=True)
@@ -119,8 +119,9 @@ class Raft(Member):
     # ---- inputs ------------------------------------------------------------------------------------------------------
 
     def step(self, message: Message, now: float) -> None:
-        """Process a message from a peer. Every request gets one reply, even if the sender is no member, because this
-        member's configuration may be out of date (dissertation, 4.1)."""
+        """Process a message from a peer. Every request gets one reply, even if the sender is not a member, because this
+        member's configuration may be out of date (dissertation, 4.1).
+        """
         self._begin_input(now)
         if message.sender in (0, self.id) or message.recipient != self.id:
             raise ValueError(f"message from {message.sender} to {message.recipient} reached member {self.id}")
@@ -278,7 +279,9 @@ class Raft(Member):
         self.config = replace(self.config, term_settings=settings)
 
     def give_up_lease(self, reason: str) -> None:
-        """End this member's lease, and hold none from now on. It asks for no more promises, but keeps its own."""
+        """End this member's lease, and hold none from now on. It no longer asks for promises, but still honours those
+        that it has made.
+        """
         self.lease = None
         self.config = replace(self.config, lease_duration=0.0, lease_reason=reason)
 
@@ -331,16 +334,19 @@ class Raft(Member):
         catch_up.recover(self, caught_up_at)
 
     def listen_for_cluster(self, is_listening: bool) -> None:
-        """Say whether this empty member still waits to hear of a cluster. Meanwhile it does not stand for election."""
+        """Set whether this empty member is still listening for an existing cluster. Meanwhile it does not stand for
+        election.
+        """
         self.is_listening = is_listening
 
     def await_founders(self, awaits: bool) -> None:
-        """Say whether this empty member has yet to hear from some founder. Meanwhile it helps to elect no first
-        leader."""
+        """Set whether this empty member has yet to hear from some founder. Until it has, it does not vote for a first
+        leader.
+        """
         self.awaits_founders = awaits
 
     def note_wall_time(self, wall_time: float) -> None:
-        """Give the wall clock's time, which can end this member's own lease. Call this before each `read`."""
+        """Set the wall clock's time, which can end this member's own lease. Call this before each `read`."""
         self.wall_time = wall_time
 
     def expect_cluster(self, exists: bool) -> None:
@@ -449,9 +455,9 @@ class Raft(Member):
             lost_reads=self.lost_reads,
             notes=self.notes,
         )
-        # All messages wait for the disk but a leader's AppendEntries and snapshots (dissertation, 10.2.1). Their term
-        # has been durable since before the election was won, and the leader's own copy of the entries counts only
-        # after `advance`.
+        # Except for a leader's AppendEntries and snapshots, all messages wait for the disk (dissertation, 10.2.1).
+        # Their term has been durable since before the election was won, and the leader's own copy of the entries counts
+        # only after `advance`.
         for message in self.outbox:
             if not isinstance(message, (AppendEntries, InstallSnapshot)):
                 ready.messages.append(message)
@@ -492,7 +498,7 @@ class Raft(Member):
         leaves_some = bool(applying) and applying[-1].index < self.log.committed_index
         self.backlog.update(payload_bytes(applying), self.log.bytes_after(applying[-1].index) if leaves_some else 0)
         # Update the backlog in the queued replies, so that it includes the entries that they acknowledge. Otherwise the
-        # leader would take this member for up to date.
+        # leader would assume that this member has no backlog.
         for at, message in enumerate(self.outbox):
             if isinstance(message, AppendEntriesReply) and message.success:
                 self.outbox[at] = replace(message, backlog_ms=self.backlog.ms)
@@ -616,8 +622,8 @@ class Raft(Member):
             self.become_follower(message.term)
             return True
         if isinstance(message, AppendEntries):
-            # The reply gets round 0, because the sender may lead again by now, and must not count this reply for a
-            # round of its new term.
+            # Reply with round 0. The sender may be the leader again by now, and must not count this reply for a round
+            # of its new term.
             self.send(replace(message.rejected(self.current_term), round=0))
         elif isinstance(message, RequestVote):
             elections.reply_to_request(self, message, granted=False)

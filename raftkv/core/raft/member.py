@@ -41,12 +41,13 @@ class Follower:
     follows_since: float = math.inf
     """When the first message of this term's leader arrived."""
     postponed_until: float = math.inf
-    """When this member stands for election although it lets the others go first; inf if it has not timed out since
-    the leader's last message."""
+    """The deadline after which this member stands for election even though it defers to others; inf if it has not timed
+    out since the leader's last message.
+    """
     stall: Stall = Stall.NONE
     """What the leader has last reported."""
     stall_round: int = 0
-    """The round in which that report changed. Entries that were held up arrive later, with an outdated one."""
+    """The round in which `stall` last changed. Delayed entries may arrive later with an outdated report."""
     durability: Durability = Durability.FULL
     durability_round: int = 0
     """Like `stall` and `stall_round`."""
@@ -107,15 +108,16 @@ class Transfer:
 
 @dataclass(frozen=True, slots=True)
 class StallResignation:
-    """Records that a leader has given way because its entries did not arrive (stalls.py), or because the voters could
-    not connect to it (reachability.py)."""
+    """Records that a leader has stepped down because its entries did not arrive (stalls.py), or because the voters
+    could not connect to it (reachability.py).
+    """
 
     term: int = 0
     cause: Stall = Stall.NONE
     stalls: int = 0
     """How many leaders in a row have stepped down because their entries did not arrive, this one included."""
     series_ends_at: float = -math.inf
-    """A stall that begins later does not continue that series."""
+    """A stall that begins after this time starts a new count in `stalls`."""
     until: float = -math.inf
     """Until this time, the member stands for election last, and asks not to be handed the leadership."""
 
@@ -159,7 +161,7 @@ class Leader:
     """Removed member -> until when the leader still sends to it, so that it learns of its removal; inf until the
     removal is committed."""
     has_unsettled_votes: bool = False
-    """Whether a vote may have to be bound or made vacant (incarnations.py)."""
+    """Whether a voter's incarnation may have to be recorded in the configuration, or cleared (incarnations.py)."""
     priorities: dict[int, int] = field(default_factory=dict)
     """Follower -> the priority that it has last reported. This field and the following ones are for priority.py."""
     ranks: dict[int, int] = field(default_factory=dict)
@@ -179,14 +181,15 @@ class Leader:
     uncommitted_since: float = math.inf
     """The time of the first review that found this entry."""
     earlier_stalls: int = 0
-    """How many leaders in a row had stepped down because of a stall shortly before that."""
+    """How many consecutive leaders had stepped down because of a stall shortly before `uncommitted_since`."""
     is_stalled: bool = False
     """Whether the entries reach no quorum, although the heartbeats do."""
     resignation: StallResignation | None = None
-    """Set while the leader gives way. It takes effect when the leadership ends, since a transfer may fail."""
+    """Set while the leader is stepping down. It takes effect when the leadership ends, since a transfer may fail."""
     is_unreachable: bool = False
-    """Whether the voters cannot connect to this leader, and it stays. This field and the following ones are for
-    reachability.py."""
+    """Whether the voters cannot connect to this leader, but it remains the leader. This field and the following ones
+    are for reachability.py.
+    """
     handovers: int = 0
     """How many transfers it has begun for that reason."""
     next_handover_at: float = -math.inf
@@ -219,7 +222,7 @@ class Leader:
         self.catching_up = {peer: known.get(peer) or CatchingUp(last_index, now) for peer in learners}
 
     def restart_learner(self, learner: int, incarnation: bytes, last_index: int, now: float) -> None:
-        """Begin anew with a learner that has a new incarnation, or has lost entries: nothing is known of its log."""
+        """Reset the progress of a learner that has a new incarnation or has lost entries, since its log is unknown."""
         self.progress[learner] = Progress(
             next_index=last_index + 1, first_round=self.rounds.current + 1, incarnation=incarnation
         )
@@ -227,7 +230,7 @@ class Leader:
             self.catching_up[learner] = CatchingUp(last_index, now)
 
     def distrust(self, voter: int, incarnation: bytes, last_index: int) -> None:
-        """Begin anew with a voter, and do not count its replies until its vote is bound again."""
+        """Reset a voter's progress, and do not count its replies until its vote is bound again."""
         first_round = self.rounds.current + 1
         self.progress[voter] = Progress(
             last_index + 1, first_round=first_round, incarnation=incarnation, is_trusted=False
@@ -301,11 +304,14 @@ class Member:
         """The lease under which reads may be served now. It is replaced and never changed, so any thread may read
         it."""
         self.read_quorum: ReadQuorum | None = None
-        """Who can confirm this leader's reads; None unless it serves. Like `lease`, it is replaced, never changed."""
+        """The voters that can confirm this leader's reads; None unless it serves. Like `lease`, it is replaced, never
+        changed.
+        """
         self.accepted_term = 0
-        """The last term in which this process has accepted an AppendEntries; it confirms no other. A member that was
-        put back to an older copy of its data may have forgotten a later term. It rejects the leader's requests, which
-        shows the leader the loss."""
+        """The last term in which this process has accepted an AppendEntries. It confirms reads only for this term,
+        because a member that was restored from an older copy of its data may have forgotten a later one. Such a member
+        rejects the leader's requests, so the leader notices the loss.
+        """
         self.joined = joined if id in configuration.members else max(joined, 1)
         """The index of the entry that added this member; 0: a founding member; 1: it was added, but the index is not
         known. In earlier entries, its id means another member that had the same id."""
@@ -542,7 +548,7 @@ class Member:
             self.note(f"steps down as the leader of term {self.current_term}: {reason}")
             self.report("step down", reason=reason)
         elif isinstance(self.role, Follower):
-            deadline = self.role.election_deadline  # a newer term alone is no sign of a leader (5.2)
+            deadline = self.role.election_deadline  # a newer term alone does not prove that there is a leader (5.2)
         if term > self.current_term:
             self.hard_state = replace(self.hard_state, term=term, voted_for=0)
             self.responders.clear()

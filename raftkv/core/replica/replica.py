@@ -61,8 +61,9 @@ from raftkv.core.state.term_starts import has_another_term_at, show_two_leaders
 from raftkv.core.storage.interface import LogStorage, MustRestart
 
 _WALL_TIME_INTERVAL_S: Final = 0.005
-"""How often rounds without reads read the wall clock. A lease is shorter by up to this time."""
-_LOST: Final = Durability.LOST  # a constant, because reading a member of an Enum calls a function
+"""The interval at which rounds that serve no reads sample the wall clock. This shortens a lease by up to the same time.
+"""
+_LOST: Final = Durability.LOST  # cached, because reading a member of an Enum calls a function
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,7 +102,9 @@ class ReplicaStatus:
     is_hung: bool = False
     """Whether the cluster has advanced during that stall."""
     replication_stall: Stall = Stall.NONE
-    """Whether the leader's entries do not arrive at this member or at a quorum, although its heartbeats do."""
+    """Whether replication is stalled: the leader's heartbeats arrive, but its entries do not reach this member or a
+    quorum.
+    """
     has_lost_directory: bool = False
     reads: str = ""
     """How this member serves reads when it leads: "lease" or "quorum". `reads_reason` says why."""
@@ -340,8 +343,9 @@ class Replica:
         self._writers[position.index] = (position.term, write.caller)
 
     def _may_group(self) -> bool:
-        """Whether writes may be joined into groups now. They may not while writes are held or new ones would be, since
-        their callers may give up meanwhile."""
+        """Whether writes may be joined into groups now. They may not while the intake holds writes back or is paused,
+        since a caller may give up while its write is held.
+        """
         machine = self.machine
         is_holding = self.intake.blocked or self.intake.paused_until
         return machine.cluster_version >= GROUPS_VERSION and machine.revision > 0 and not is_holding
@@ -415,7 +419,8 @@ class Replica:
     def _send_all(self, messages: Sequence[Message]) -> None:
         for message in messages:
             if self.intake.throttled and isinstance(message, AppendEntriesReply):
-                message = replace(message, is_busy=True)  # or the leader takes its entries for lost (raft/stalls.py)
+                # otherwise the leader assumes that its entries were lost (raft/stalls.py)
+                message = replace(message, is_busy=True)
             self.send(message)
 
     def _serve(self, query: Query) -> None:
@@ -565,7 +570,7 @@ class Replica:
             return None
         if self.machine.transaction_count != transaction_count:
             return None  # the transaction may have deleted a key and not put it again yet
-        # The thread may have been stopped for any time, so the member may have stepped down in between.
+        # Check again: this thread may have been suspended, and the member may have stepped down meanwhile.
         if confirmed_in:
             quorum = raft.read_quorum
             return found if quorum is not None and quorum.term == term else None

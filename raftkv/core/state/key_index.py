@@ -6,9 +6,9 @@ while it is idle (`merge`). After a start, `changed` has all keys. If there are 
 without holding the replica's lock (`sort_keys`). The index is derived from the records and is not part of the
 replicated state.
 
-Reads of ranges wait for the sorting. `keys`, `usage`, and a view's `len`, truth value and `popitem` scan all keys
-instead, although a frequent `popitem` waits too. A node that is never idle sorts only on demand, so rare calls of these
-may scan at any time. A write that reads or deletes a range cannot wait, so it searches the unsorted keys.
+Reads of ranges wait for the sorting. `keys`, `usage`, and a view's `len`, truth value and `popitem` do not wait, but
+scan all keys. Only a frequent `popitem` waits. A node that is never idle sorts only on demand, so such a call may need
+a scan at any time. A write that reads or deletes a range cannot wait, so it searches the unsorted keys.
 """
 
 from bisect import bisect_left, bisect_right
@@ -32,8 +32,9 @@ _MAX_NOTED: Final = 10_000
 _FEW: Final = 2000
 """Up to this many changed keys, a read inserts all of them. If there are more, it inserts only those in its range."""
 _MAX_SEARCHES: Final = 32
-"""This many searches of the changed keys take about as long as inserting them all, which the next lookup then does.
-One transaction may have thousands of ranges."""
+"""After this many searches of the changed keys, the next lookup inserts them all, which costs about as much as those
+searches. One transaction may have thousands of ranges.
+"""
 _SAMPLED_KEYS: Final = 10_000
 _ROUGHLY_SAMPLED_KEYS: Final = 200
 
@@ -184,7 +185,7 @@ class KeyIndex(SortedKeys):
         self._find = find
         self._pause = pause
         self._is_copied = False
-        """True from `begin_copy` until `replace`, which relies on `changed` to have all changes in between."""
+        """True from `begin_copy` until `replace`, during which `changed` must keep all changes."""
         self._shared: set[int] = set()
         """The ids of the chunks that belong to a frozen copy, too. They are copied before they change."""
         self._orders: dict[tuple[bytes, bytes], CreationOrder] = {}

@@ -56,7 +56,7 @@ class DataDirectory:
         self.path = path
         self._disk = disk
         self.written: dict[str, bytes] = {}
-        """IDENTITY and METADATA -> the content that this object has written last."""
+        """Maps IDENTITY and METADATA to the content that this object last wrote to that file."""
 
     def path_of(self, name: str) -> str:
         return os.path.join(self.path, name)

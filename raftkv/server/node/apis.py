@@ -1,4 +1,4 @@
-"""Puts all APIs of a node on its server and its listener."""
+"""Creates a node's APIs on top of its server, and registers them with its listener."""
 
 __lazy_modules__ = ["raftkv.server.api.http.observation", "raftkv.server.api.http.service"]
 
@@ -120,7 +120,7 @@ class Apis:
         return HttpApi(server, methods, self.metrics, web_page, config.cors, config.json_gateway, hosts)
 
     def import_deferred(self) -> None:
-        """Import the modules that the start has put off.
+        """Import the modules that were deferred at startup.
 
         Call this soon after the start. Otherwise an event loop would have to wait for the imports, and during an
         upgrade it would find the files of the next release.
@@ -148,8 +148,8 @@ class Apis:
         """Update which calls the member admits, and keep it able to report its status while its disk is stalled.
 
         On a fast disk, the thread that reads the clients' connections also syncs, so it may be the one that is blocked.
-        A substitute thread then serves the status and the probes. Other calls wait as if they were unread, until the
-        disk responds or the member is hung: if they were served, they would only time out.
+        A substitute thread then serves the status and the probes. Other calls are held back until the disk responds or
+        the member is hung: if they were served, they would only time out.
         """
         status = self._server.host.status()
         loop = self._listener.client_loop

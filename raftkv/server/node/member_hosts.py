@@ -23,7 +23,7 @@ from raftkv.server.node.member_addresses import MemberAddresses
 from raftkv.server.peers.membership import Membership
 
 _INTERVAL_S: Final = 60.0
-"""How often a name is resolved, so that an address which it has lost is no longer trusted."""
+"""How often a name is resolved, so that its former addresses stop being trusted."""
 _PAUSE_S: Final = 1.0
 """The least time between two lookups of a name. Any caller can cause one, by claiming to be a member."""
 
@@ -44,7 +44,7 @@ class MemberHosts:
         self._status = status
         self._introduced = introduced
         self._known: frozenset[IpAddress] = frozenset()
-        """The members' IP addresses at the last tick, so that most calls need only one look."""
+        """The members' IP addresses at the last tick, so that most calls need only one set lookup."""
         self._former: frozenset[str] = frozenset()
         """The hosts of all members that this node has known, including the present ones."""
         self._resolved: dict[str, Sequence[str]] = {}
@@ -109,8 +109,9 @@ class MemberHosts:
             self._resolved[name] = [str(place[4][0]) for place in places]
 
     def _use_own_address(self) -> None:
-        """Let the connections to other members come from this one's listed address, which is the one that they trust.
-        A program that embeds the node keeps the system's choice for its other connections."""
+        """Bind the connections to other members to this member's listed address, since that is the address that they
+        trust. A program that embeds the node keeps the system's choice for its other connections.
+        """
         membership = self._membership()
         own = _host_of(membership.address_of(membership.me))
         connecting.connect_from(self._resolved.get(own, (own,)), self.includes)

@@ -1,11 +1,11 @@
 """Gets a leader's reads confirmed by a quorum, without a round of the replica.
 
-The `ConfirmationTracker` (core/replica/confirmation_tracker.py) decides whom to ask, and when to give up. This module
-gives it streams, a clock and a thread: the event loop that reads the clients' connections. When that loop has read all
-that has arrived, it sends one request for all new reads. It also reads the responses, and continues the reads.
+The `ConfirmationTracker` (core/replica/confirmation_tracker.py) decides which voters to ask, and when to give up. This
+module gives it streams, a clock and a thread: the event loop that reads the clients' connections. When that loop has
+read all that has arrived, it sends one request for all new reads. It also reads the responses, and continues the reads.
 
-The streams exist only while reads need them. The first reads after a pause do not wait for them, but take a round of
-heartbeats.
+The streams exist only while reads need them. The first reads after a pause do not wait for them, but fall back to a
+round of heartbeats.
 """
 
 import math
@@ -25,7 +25,9 @@ from raftkv.server.peers.registry import PeerRegistry
 from raftkv.server.peers.transport.confirm_stream import ConfirmSender
 
 type Confirmed = Callable[[int], None]
-"""Continues a read. Gets the term for `Query.confirmed_in`, which is 0 if the read needs a round of heartbeats."""
+"""A callback that resumes a read. Its argument is the term for `Query.confirmed_in`, which is 0 if the read needs a
+round of heartbeats.
+"""
 
 UNUSED_S: Final = 60.0
 """The streams are closed if no read has needed them for this long. Periodic reads, such as those of health checks and
@@ -61,8 +63,9 @@ class Confirmer:
         loop.alarm = self._advance
 
     def confirm(self, confirmed: Confirmed) -> bool:
-        """Let a quorum confirm this leader for a read that has arrived. The loop's thread calls `confirmed` later, in
-        the order of the reads. Returns False instead if the leader's lease is valid, or if it can't ask."""
+        """Ask a quorum to confirm this member's leadership for a new read. The loop's thread calls `confirmed` later,
+        in the order of the reads. Returns False instead if the leader's lease is valid, or if it can't ask the voters.
+        """
         raft = self._raft
         lease = raft.lease
         if raft.read_quorum is None or self._stream_type is None:

@@ -59,8 +59,9 @@ def describe_wait(
 ) -> str:
     """Return a line that says what the member waits for; empty if it does not wait.
 
-    `polled` has the result of the latest poll of each peer. `expects_cluster`: the member is empty, and may not found
-    a cluster. `missing_founders`: it is empty, and may found one only after these members have responded."""
+    `polled` has the result of the latest poll of each peer. `expects_cluster` says that the member is empty and must
+    not bootstrap a cluster. `missing_founders` are the members that must respond before it may do so.
+    """
     # A removal and a stalled disk are logged elsewhere, and the peers cause neither.
     if status.is_removed or status.is_stalled:
         return ""
@@ -98,7 +99,7 @@ def _describe_catch_up(status: ReplicaStatus, me: int) -> str:
         return ""
     if not status.has_caught_up:
         return f"waits for {leader} to bring it up to date, and serves no data until then"
-    if status.has_vote or me in status.configuration.held:  # a member may be meant to stay a learner
+    if status.has_vote or me in status.configuration.held:  # a held learner is not waiting for a vote
         return ""
     return f"has caught up, and waits for {leader} to give it a vote; if this lasts, run `raftkv doctor`"
 

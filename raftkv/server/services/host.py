@@ -42,10 +42,12 @@ class HostFounding(Protocol):
 
     @property
     def obstacle(self) -> str:
-        """Why this empty member would found no cluster even if it were permitted to (`FoundReply.obstacle`)."""
+        """Why this empty member could not bootstrap a cluster even with permission (`FoundReply.obstacle`)."""
 
     def permit(self) -> None:
-        """Let this member help to found a cluster for the next seconds, if all founders respond and are empty."""
+        """Let this member help to found a cluster for the next PERMISSION_S seconds, if all founders respond and are
+        empty.
+        """
 
 
 class Host(Protocol):
@@ -57,7 +59,7 @@ class Host(Protocol):
 
     @property
     def state(self) -> StateMachine:
-        """Without the replica's lock, read only single attributes, such as `auth`."""
+        """The state machine. Without the replica's lock, read only single attributes, such as `auth`."""
 
     @property
     def member_id(self) -> int: ...
@@ -107,8 +109,10 @@ class Host(Protocol):
         """The term in which this member leads and has committed an entry; 0: there is none."""
 
     def confirm(self, confirmed: Callable[[int], None]) -> bool:
-        """Let a quorum confirm this leader for a read that has arrived. An event loop then calls `confirmed` with the
-        term for `Query.confirmed_in`. False: this is needless or not possible, and `confirmed` is not called."""
+        """Ask a quorum to confirm this member's leadership for a new read. An event loop then calls `confirmed` with
+        the term for `Query.confirmed_in`. Returns False, without calling `confirmed`, if that is unnecessary or
+        impossible.
+        """
 
     def confirmation(self) -> Confirmation:
         """This member's response to a leader that asks for a confirmation."""

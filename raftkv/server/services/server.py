@@ -1,4 +1,4 @@
-"""What a member does for its callers. All APIs (raftkv/server/api) call this one object."""
+"""The services that a member offers its callers. All APIs (raftkv/server/api) call this one object."""
 
 import math
 import time
@@ -210,7 +210,7 @@ class Server:
         )
 
     def stop(self) -> None:
-        """The replica has stopped, so no call can succeed any more: respond to those that are left."""
+        """Fail the remaining calls and stop all parts. Call this once the replica has stopped."""
         self.ticker.stop()
         self._fail_all(SERVER_STOPPED)
         for part in self._parts:

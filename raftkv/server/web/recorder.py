@@ -70,7 +70,9 @@ class Recorder:
 
     def note(self, kind: str, peer: int, details: dict[str, Any]) -> None:
         """Add an event. An event that repeats the last one replaces it, and `times` says how often it has happened. So
-        repetitions do not push older events out of the list. A snapshot repeats another one, whatever its index."""
+        repetitions do not push older events out of the list. Snapshot events count as repetitions even if their indexes
+        differ.
+        """
         raft = self._replica.raft
         events = self.events
         term = raft.current_term

@@ -177,8 +177,10 @@ def _discard_output() -> None:
 
 
 def end_imports() -> None:
-    """Collect garbage as usual from now on, but leave out what exists already. Otherwise a short command would spend a
-    fifth of its time on collecting the modules when it exits. Does nothing in other programs than ours."""
+    """Restore the usual garbage collection, and freeze the objects that exist already. Otherwise a short command would
+    spend a fifth of its time on collecting the modules when it exits. Does nothing unless one of raftkv's own programs
+    is running.
+    """
     if gc.get_threshold()[0] == _WHILE_IMPORTING:
         gc.freeze()
         gc.set_threshold(*_USUAL_THRESHOLDS)
@@ -197,7 +199,8 @@ def prepare(program: str) -> None:
     if name == "raftkv-etcd":
         require_posix()
     if is_node and hasattr(sys, "set_lazy_imports"):
-        sys.set_lazy_imports("normal")  # its libraries too must finish their imports before an upgrade replaces them
+        # its libraries must also finish their imports before an upgrade replaces their files
+        sys.set_lazy_imports("normal")
     if is_node or name in ("raftkv", "client.py", "__main__.py"):
         gc.set_threshold(_WHILE_IMPORTING)  # until `end_imports`; a node that has started sets its own threshold
     for number in STOP_SIGNALS if is_node else signals("SIGINT"):

@@ -163,7 +163,7 @@ def _line(operation: Operation, full: bool) -> str:
     if operation.code is Code.PUT and (lease := lease_of_put(operation)):
         words.append(f"--lease={lease:x}")
         if operation.key.startswith(b"--") or operation.value.startswith(b"--"):
-            words.append("--")  # what follows is no option
+            words.append("--")  # marks the end of the options
     words += [f"--{name}={arguments[name]:{'x' if name == 'lease' else 'd'}}" for name in layout.numbers]
     if operation.code is not Code.PUT:
         words += [

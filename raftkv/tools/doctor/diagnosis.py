@@ -82,7 +82,8 @@ def diagnose(client: Client, production: bool = False) -> Report:
 
 def production_report_on(view: ExaminedCluster) -> Report:
     report = report_on(view)
-    general = [each for each in report.findings if each.name != "refused_clients"]  # production looks further back
+    # the production checks report this over a longer period
+    general = [each for each in report.findings if each.name != "refused_clients"]
     findings = [
         replace(each, level=WARNING) if each.name == "clock_time" else each  # the checklist demands synchronized clocks
         for each in (*general, *check_production(view))

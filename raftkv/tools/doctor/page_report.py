@@ -20,7 +20,9 @@ from raftkv.tools.doctor.view import ExaminedCluster, ExaminedMember, examine
 from raftkv.wire.raft_pb2 import StatusRequest
 
 _TIMEOUT_S: Final = 6.0
-"""The timeout of a status call. It allows for three round trips, as TLS needs, on any link that a cluster works on."""
+"""The timeout of a status call. It allows for three round trips, as TLS needs, on the slowest link that a cluster
+supports.
+"""
 
 
 class PageReport:
@@ -48,7 +50,7 @@ class PageReport:
     def _diagnose(self, shows_quotas: bool) -> dict[str, Any]:
         asked = [start(self._examine, id, address) for id, address in sorted(self._profiles.client_addresses().items())]
         members = [each.result() for each in asked]
-        if not shows_quotas:  # the members have responded to a member, which may read everything
+        if not shows_quotas:  # the statuses were requested with a member's rights, so they include everything
             hidden = private_names(self._metrics.collect())
             for member in members:
                 metrics = member.reply.examination.metrics

@@ -1,4 +1,4 @@
-"""Checks that the runs of the applications' schedules happen, and words them for DOCTOR and SCHEDULES."""
+"""Checks that the applications' schedules run, and describes their runs for DOCTOR and SCHEDULES."""
 
 __lazy_modules__ = ["raftkv.client.coordination.schedules.schedule_status"]
 

@@ -96,8 +96,8 @@ def ignored_force(directory: MemberDirectory, flags: Flags) -> str:
     """Return a warning if --force-new-cluster is ignored because the previous start had it too; otherwise an empty
     text.
 
-    A flag that was left in place is never obeyed. The member can't tell a second loss of the majority from a slow
-    network, behind which the other members have committed more.
+    A leftover flag is never obeyed. The member can't distinguish a second loss of the majority from a network
+    partition, in which the other members may have committed more entries.
     """
     if not (flags.is_set("force-new-cluster") and directory.forced.exists()):
         return ""

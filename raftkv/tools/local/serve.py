@@ -53,8 +53,9 @@ def _run(arguments: argparse.Namespace, signals: Sequence[int]) -> int:
 
 
 def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
-    """Parse the command line, and add `addresses`, the `DefaultDirectory` as `default`, and a `data_dir` unless it
-    `names_directory`. Raises WrongUsage."""
+    """Parse the command line. The result also has `addresses`, `default` (the `DefaultDirectory`), and a default
+    `data_dir` unless the user has named one (`names_directory`). Raises WrongUsage.
+    """
     host, _, port = client_arguments.DEFAULT_ADDRESS.rpartition(":")
     parser = Parser(
         prog=program,
@@ -126,7 +127,9 @@ class _ServedNode(NodeProcess):
 
 
 def _serve(launcher: Launcher, arguments: argparse.Namespace, signals: Sequence[int]) -> int:
-    """Run the nodes until `signals` is no longer empty, or all have ended. A second signal does not wait for them."""
+    """Run the nodes until `signals` is no longer empty, or all have ended. After a second signal, this returns without
+    waiting for the nodes.
+    """
     nodes = [_ServedNode(launcher, id, arguments) for id in range(1, arguments.nodes + 1)]
     try:
         for node in nodes:

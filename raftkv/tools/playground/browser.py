@@ -1,4 +1,6 @@
-"""The session of the static page, which calls it under Pyodide (page/static.js). It exchanges only text."""
+"""The playground's session for the static page, which calls it through Pyodide (page/static.js). Arguments and results
+are text.
+"""
 
 import json
 

@@ -120,7 +120,8 @@ class AsyncSemaphore(AsyncReleasing):
         """Release the permits that no open block can be using, without waiting for the cluster."""
 
         def release_unused() -> None:
-            # If at most n held permits are older than the n-th end, each belongs to one of the first n ended blocks.
+            # If at most n held permits were acquired before the n-th block ended, all of them belong to the first n
+            # ended blocks.
             permits = self._permits.oldest(len(self._deferred) + 1, self._renewer.epoch)
             older = unused = settled = 0
             for ended, time in enumerate(self._deferred, 1):

@@ -18,7 +18,7 @@ from raftkv.client.errors import WrongValue
 from raftkv.client.runtime.clock import now
 
 MAX_PREFETCH: Final = 1000
-"""Each job has its own lease, and the number of a cluster's leases is limited."""
+"""The limit exists because each job has its own lease, and a cluster limits the number of leases."""
 _BATCH_S: Final = 0.02
 """A batch has at most as many jobs as the handler has lately finished in this time."""
 _SLOW_S: Final = 0.2
@@ -34,7 +34,9 @@ def checked_prefetch(prefetch: int, max_attempts: int) -> int:
 
 
 class Batch[V]:
-    """The loop and the background thread share `waiting` and `finished`. The one that removes a job settles it."""
+    """The jobs that were taken with one request. The work loop and the background thread share `waiting` and
+    `finished`, and the one that removes a job must settle it.
+    """
 
     def __init__(self, renewer: LeaseRenewer) -> None:
         self._renewer = renewer
@@ -43,7 +45,7 @@ class Batch[V]:
         self.waiting: deque[AsyncJob[V]] = deque()
         self.finished: deque[AsyncJob[V]] = deque()
         self._size = 0
-        """How many jobs were to run when the first one began."""
+        """The number of jobs that were waiting when the first one started, including that one."""
         self._started = 0
         self._began = 0.0
         self._has_retry = False
@@ -74,11 +76,13 @@ class Batch[V]:
         return None
 
     def was_cut_short(self) -> bool:
-        """Whether jobs have been returned since the first one began. Call this when there is no next job."""
+        """Whether some jobs were returned to the queue unstarted after the first one began. Call this when there is no
+        next job.
+        """
         return self._started < self._size
 
     def end(self) -> list[AsyncJob[V]]:
-        """Return the waiting jobs to the queue. The result has the finished jobs, which the caller acknowledges."""
+        """Return the waiting jobs to the queue. Returns the finished jobs, which the caller must acknowledge."""
         self._renewer.later.pop(self._settle_in_background, None)
         while job := _pop(self.waiting):
             job.give_back()
@@ -99,7 +103,7 @@ class Batch[V]:
 
     async def _settle_in_background(self) -> None:
         for job in self.end():
-            job.give_back()  # which acknowledges a finished job
+            job.give_back()  # for a finished job, this sends the acknowledgement
 
 
 def _pop[V](jobs: deque[AsyncJob[V]]) -> AsyncJob[V] | None:

@@ -13,7 +13,7 @@ from raftkv.common.protocol.queue_keys import FAILURE_RECORDS, JOBS
 from raftkv.common.system.unpatched_clock import monotonic
 
 _READ_S: Final = 2.0
-"""The least time that a read gets, so that a short timeout still finds a job that has ended."""
+"""The minimum timeout of a read, so that a wait with a short timeout still finds a job that has ended."""
 _RECORD_S: Final = 1.0
 """How long to wait for the record of a failure, which a worker writes just after it has set the job aside. The
 network's latency is added."""
@@ -30,7 +30,9 @@ class JobWait:
         self._seconds = seconds
         self._until = NEVER if seconds < 0 else monotonic() + seconds
         self._pending_at = 0
-        """A revision at which the job was in the queue. A job with its id that has failed earlier is another one."""
+        """A revision at which the job was in the queue. A job with the same id that failed before this revision is a
+        different job.
+        """
 
     async def run(self) -> JobStatus | None:
         status = await self._read()
@@ -48,7 +50,9 @@ class JobWait:
         return status
 
     def _watch(self, suffix: bytes) -> Feed:
-        """Watch a key of the queue with its state. This misses no deletion, even after a compaction or a restore."""
+        """Watch a key of the queue, starting with its current state. This misses no deletion, even after a compaction
+        or a restore.
+        """
         feed = feed_opener(self._store, (self._name + suffix, b""), None, previous=False, state=True)()
         feed.outlasts_outage = True
         return feed

@@ -1,4 +1,4 @@
-"""Knows the next free job of each queue (protocol/queue_keys.py), and how many jobs are in each state.
+"""Indexes the next free job of each queue (protocol/queue_keys.py), and how many jobs are in each state.
 
 The index is derived from the keys, and every write updates it, even a write by an older worker or through etcd's API.
 The results that operations get from the index depend only on the keys, and not on when the index was built.
@@ -54,7 +54,9 @@ _OF_LIMITS: Final = LIMITS.removeprefix(TAKEN), RATE_COUNT.removeprefix(TAKEN)
 _FOLDERS_IN_TAKEN: Final = ORDER, FAILED_ORDER, RESULT, PRIORITY, FAILURE_RECORDS, CRASH_MARKERS
 """The parts of `.taken` that may have a key for each job."""
 _MIN_RUN: Final = 8
-"""Fewer keys of one folder are removed one by one, unless their whole queue is deleted."""
+"""The minimum number of deleted keys in one folder for a bulk removal. Fewer are removed one by one, unless their whole
+queue is deleted.
+"""
 _ORDER_ITEM_BYTES: Final = 350
 _LIMIT_BYTES: Final = 300
 _LARGE_BYTES: Final = 16 << 10
@@ -100,26 +102,29 @@ class JobIndex:
         self.handed_out = 0
         """The bytes of the jobs that the current entry has handed to workers. TAKEN_BYTES_PER_ENTRY limits them."""
         self.turns: dict[tuple[bytes, bytes], bytes] = {}
-        """The `prefix` and `after` of takes in the current entry -> the queue that the last of them has served. Takes
-        that were sent together carry the same `after`, and would otherwise all serve the same queue."""
+        """Maps the `prefix` and `after` of the current entry's takes to the queue that was served last. Takes that were
+        sent together carry the same `after`, and would otherwise all serve the same queue.
+        """
         self._priority_keys = 0
         self._control_keys = 0
         self._dormant: set[bytes] | None = set()
-        """The keys under CONTROL, until `enable_control_keys` gives them their meaning. None from then on."""
+        """The keys under CONTROL that are ignored until `enable_control_keys` is called. None after that call."""
         self.paused: set[bytes] = set()
         """The names of the paused queues, which need not have jobs."""
         self.limits = QueueLimits(find)
         self._ready: SortedNames | None = None
-        """The names of all queues with a job to take, except those that `limits` has throttled. It may have further
-        names, so each is checked before its use. None until a group by prefix needs it."""
+        """The names of all queues with a job to take, except those that `limits` has throttled. It may also have stale
+        names, so check each before use. None until a prefix group needs it.
+        """
         self.orphans: list[Orphan] = []
         """The work for `settle_orders` (queues.py). It is empty between two entries."""
         self.abandoned: list[tuple[bytes, bytes, bytes]] = []
         """The work for `set_aside_abandoned` (queues.py): the queue's name, the job's id and the record of each
         deleted hold that had a value. It is empty between two operations."""
         self.changed: dict[bytes, int] | None = None
-        """The name of each queue that has changed -> how many of its jobs were taken. None unless the server has put a
-        dict here to collect the changes."""
+        """Maps each changed queue to the number of its jobs that were taken. None unless the server collects changes,
+        which it enables by assigning a dict.
+        """
 
     def free(self, name: bytes) -> int:
         """The number of jobs that workers could take now if the queue had no limits."""
@@ -158,7 +163,7 @@ class JobIndex:
                 name = ready.first_from(name + b"\0")
 
     def release_throttled(self, time_ms: int) -> None:
-        """Note the queues whose rates allow a take again at this log time as ready and as changed."""
+        """Mark the queues whose rate limits allow a take again at this log time as ready and as changed."""
         for name in self.limits.pop_refilled(time_ms):
             if self._ready is not None and name in self.queues:
                 self._ready.add(name)
@@ -166,12 +171,13 @@ class JobIndex:
                 self.changed.setdefault(name, 0)
 
     def _update_readiness(self, name: bytes, time_ms: int) -> None:
-        """Note whether the queue has a job to take, or else when its rate will allow one. The time may be ahead of the
-        last entry, since a queue that has no token then has none earlier either."""
+        """Note whether the queue has a job to take, or else when its rate will allow one. `time_ms` may be later than
+        the last entry's time. That is safe, since a queue without a token at that time has none earlier either.
+        """
         is_ready = self.takeable(name, time_ms) > 0
         bucket = None if is_ready else self.limits.buckets.get(name)
         if bucket is not None and not bucket.tokens(time_ms) and self.free(name):
-            self.release_throttled(time_ms)  # on a follower, nothing else may ever shorten the list of throttled queues
+            self.release_throttled(time_ms)  # on a follower, this may be the only call that prunes the throttled queues
             self.limits.throttle(name, bucket.refilled_ms)
         if self._ready is None:
             return
@@ -196,21 +202,21 @@ class JobIndex:
         return queue is not None and queue.order is not None and queue.order.has_followers(id)
 
     def order_of(self, key: bytes, job: bytes | None) -> Order | None:
-        """Return the order that `key` holds, if it counts for the job or the failed job with this record."""
+        """Return the order that `key` holds, unless it is older than the job or failed job whose record is `job`."""
         record = self._find(key) if self._control_keys else None
         if record is None or job is None or mod_revision_of(record) < create_revision_of(job):
             return None
         return decode_order(value_of(record))
 
     def enable_control_keys(self) -> None:
-        """Obey orders and pauses from now on, including those that were written earlier."""
+        """Enforce orders and pauses from now on, including those that were written earlier."""
         keys, self._dormant = self._dormant, None
         for key in sorted(keys or ()):
             name, _, id = split_key(key)
             self._update_control_key(name, self.queues.get(name) or QueueIndex(), id, 1)
 
     def enable_limits(self) -> None:
-        """Obey limits from now on, including those that were written earlier."""
+        """Enforce limits from now on, including those that were written earlier."""
         for name in self.limits.enable():
             self._update_readiness(name, self._time_ms)
 
@@ -352,10 +358,11 @@ class JobIndex:
         self, keys: list[bytes], records: list[bytes], emptied: tuple[bytes, bytes | None], time_ms: int
     ) -> Iterator[tuple[bytes, bytes]]:
         """Remove sorted, deleted keys from the index, much faster than `update`. Yields the keys that need `update`,
-        with their records. The caller must call it for each before it asks for the next.
+        with their records. The caller must call `update` for each key before it resumes the generator.
 
         `emptied` is the start and the end of a range that the operation deletes completely, and into which it writes
-        nothing. For a queue within it no orphan is noted, and its index is unusable until it is gone."""
+        nothing. A queue within that range gets no orphans, and its index is inconsistent until its last key is removed.
+        """
         self._time_ms = time_ms
         start, end = emptied
         at = 0
@@ -372,7 +379,8 @@ class JobIndex:
                     elif len(run) >= _MIN_RUN and self._remove_from_queue(
                         name, folder, run[:-1], records[at : following - 1]
                     ):
-                        at = following - 1  # `update` gets the last key, and does what is needed once for the queue
+                        # leave the last key to `update`, which also does the work that is needed once for each queue
+                        at = following - 1
             for position in range(at, following):
                 yield keys[position], records[position]
             at = following
@@ -575,8 +583,9 @@ def _folder_of(key: bytes) -> tuple[bytes, bytes]:
 
 
 def _are_ordinary(prefix: bytes, keys: list[bytes], records: list[bytes]) -> bool:
-    """Whether none of the keys with a folder's prefix has a further meaning: because of its lease, or because its id
-    contains another folder."""
+    """Whether all these keys of one folder can be removed in bulk. A key can't if it has a lease, or if its id contains
+    the name of another folder.
+    """
     has_other_folder = b"".join(keys).count(IN_QUEUES) != len(keys) * prefix.count(IN_QUEUES)
     return not has_other_folder and 0x80 not in [record[FLAGS_AT] for record in records]
 

@@ -1,4 +1,4 @@
-"""Knows which jobs of a queue wait behind an earlier job with the same ordering key (protocol/queue_keys.py)."""
+"""Tracks which jobs of a queue wait behind an earlier job with the same ordering key (protocol/queue_keys.py)."""
 
 from collections.abc import Iterator
 from heapq import heapify, heappop, heappush

@@ -55,11 +55,11 @@ again. This bounds the time to apply the entry and the size of its response. All
 _BYTES_PER_EXPIRED_JOB: Final = 8 << 10
 """Each expired job that a take deletes counts as this many bytes towards TAKEN_BYTES_PER_ENTRY."""
 _FREE_PAUSES: Final = 1024
-"""So many pauses are always admitted, even if the store's limit was lowered or its reserve is exhausted."""
+"""This many queues can always be paused, even if the store's limit was lowered or its reserve is exhausted."""
 _FREE_LIMITS: Final = 1024
-"""So many queues may always have limits, in the same way."""
+"""This many queues can always have limits, even in a full store."""
 _MANY_ORPHANS: Final = 20
-"""From this number on, it is faster to delete the orders of deleted jobs together."""
+"""With at least this many orphans, it is faster to delete their orders in bulk."""
 
 _Next = tuple[bytes, bytes, bytes]
 """A queue's name, and the id and the record of its next job."""
@@ -134,7 +134,8 @@ def pause_queue(store: Store, op: ops.PauseQueue) -> Result:
 def set_queue_limits(store: Store, op: ops.SetQueueLimits) -> Result:
     """Replace or remove the limits of a queue. Returns NOT_DONE if it has these limits already.
 
-    The count of its rate stays. Otherwise programs that set the limits at their start would exceed the rate.
+    The queue's `RateCount` is kept. Otherwise a program that sets the limits at each start would reset it, and exceed
+    the rate.
     """
     key = op.name + LIMITS
     if split_key(key)[0] != op.name or (op.limits and decode_limits(op.limits) is None):
@@ -287,8 +288,9 @@ def return_job(store: Store, op: ops.ReturnJob) -> Result:
 
 
 def set_aside_abandoned(store: Store) -> None:
-    """Set aside the started jobs whose holds have just been deleted, at the revision that has just been written. So no
-    revision has such a job as free."""
+    """Set aside the started jobs whose holds have just been deleted, at the revision that has just been written. So
+    such a job is never free at any revision.
+    """
     abandoned, store.jobs.abandoned = store.jobs.abandoned, []
     for name, id, taken in sorted(abandoned):
         if (mark := mark_of(store, taken)) and (job := _job_of(store, name + JOBS + id, taken)):
@@ -376,14 +378,14 @@ def _delete_orders_at_once(store: Store, orphans: list[Orphan]) -> bool:
 
 
 def _delete_earlier_result(store: Store, key: bytes) -> None:
-    """Delete a result, unless the present revision has written it for the job that it has deleted."""
+    """Delete a result, unless the current revision has just written it for the deleted job."""
     record = store.find(key) if store.cluster_version >= RESULTS_VERSION else None
     if record is not None and mod_revision_of(record) < store.revision and decode_result(value_of(record)):
         store.delete(key, record, store.revision)
 
 
 def _moved_order(store: Store, orphan: Orphan) -> bytes | None:
-    """Return the key for the order of a deleted job, if the present revision has created the job's successor."""
+    """If the current revision has moved a deleted job to or from the failed jobs, return the new key for its order."""
     name, part, id, created = orphan
     new_part, of_order = (FAILED, FAILED_ORDER) if part == JOBS else (JOBS, ORDER)
     while (successor := store.find(name + new_part + id)) is not None:
@@ -406,8 +408,9 @@ def _label(op: _Take, name: bytes, id: bytes) -> bytes:
 
 
 def _has_more(store: Store, op: _Take, names: list[bytes], name: bytes, id: bytes) -> bool:
-    """Whether the worker is likely to get another job once it has finished this one. That frees one of the places that
-    the queue's limit `running` allows, so only the queue's rate matters here."""
+    """Whether the worker is likely to get another job once it has finished this one. Finishing it frees a slot under
+    the limit `running`, so only the rate limit is checked.
+    """
     jobs = store.jobs
     has_token = name not in jobs.limits.buckets or jobs.limits.buckets[name].tokens(store.time_ms) > 0
     if has_token and (jobs.free(name) or jobs.has_followers(name, id)):

@@ -64,7 +64,7 @@ def delete_keys(
     reader: RangeReader,
     puts: Sequence[rpc.PutRequest] = (),
 ) -> None:
-    """`puts` are those of the same transaction."""
+    """Delete the keys of a range. `puts` are the puts of the same transaction."""
     start, end = request.key, request.range_end
     keys = keys_in(store, start, end)
     emptied = None

@@ -67,8 +67,9 @@ def admit(store: LimitedStore, puts: list[tuple[bytes, int]], level: int) -> boo
 def result_fits(store: LimitedStore, key: bytes, value_bytes: int) -> bool:
     """Whether a job's kept result stays within `reserve_for_results` of the store and of its quota.
 
-    Results are keys in `.taken`, whose size `_reserve` adds. They must not use that addition themselves: it keeps the
-    reserve free for the writes of handlers, which would otherwise wait for space until the results expire.
+    Results are keys in `.taken`, whose size `_reserve` adds. Results must not benefit from that addition, whose purpose
+    is to keep the reserve free for the writes of handlers, which would otherwise wait for space until the results
+    expire.
     """
     size = len(key) + value_bytes + KEY_OVERHEAD_BYTES
     quota = store.quotas.of(key)

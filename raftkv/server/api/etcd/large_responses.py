@@ -1,9 +1,9 @@
 """Sends large responses, and encodes each piece only when the client has taken the one before.
 
-One thread does this for all calls, a piece at a time: several busy threads would be no faster, and would keep the
-interpreter's lock from the heartbeats. Only the part of a response that is in memory at one time counts towards the
-`ResponseBudget`. While the response budget is short and its `reserve_bytes` are used up, further responses wait.
-Waiting responses take little memory, since they only refer to their records.
+One thread does this for all calls, a piece at a time: several busy threads would be no faster, and would compete with
+the heartbeats for the GIL. Only the part of a response that is in memory at one time counts towards the
+`ResponseBudget`. When the response budget and its `reserve_bytes` are exhausted, further responses wait. Waiting
+responses take little memory, since they only refer to their records.
 """
 
 import io

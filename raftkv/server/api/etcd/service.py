@@ -173,7 +173,7 @@ class EtcdApi:
         return stream
 
     def _record_while_open(self, call: Call) -> ClientRecord:
-        """Return the client's record, and keep it listed until the call ends."""
+        """Return the client's record, and keep it in the list of clients until the call ends."""
         clients = self._server.traffic.clients
         record = clients.find(origin_of(call, self._server.callers.name_for_limits(call)), 1)
         at_end(call, partial(clients.disconnect, record.origin))
@@ -187,8 +187,9 @@ class EtcdApi:
 
 
 def _enable_auth(method: UnaryMethod, request: rpc.AuthEnableRequest, call: AnyCall) -> None:
-    """Make the request strict unless raftkv's own client has sent it. That client leaves `strict` unset only if the
-    operator insists, whereas etcd's clients do not know the field."""
+    """Make the request strict unless raftkv's own client has sent it. raftkv's client omits `strict` only if the
+    operator overrides the check, whereas etcd's clients omit it because they do not know the field.
+    """
     if not call.request.fields.get(client_identity.HEADER.encode()):
         request.strict = True
     method.respond(request, call)

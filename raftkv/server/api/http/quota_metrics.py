@@ -11,9 +11,9 @@ MAX_LABELS: Final = 50
 
 
 def of_quotas(store: Store, shows_names: bool) -> Iterator[Metric]:
-    """Yield the metrics of the quotas. If there are too many, those that are closest to refusing writes get the labels.
-    Unless `shows_names`, a label has only the quota's position, since its prefix would reveal a part of protected
-    keys."""
+    """Yield the metrics of the quotas. If there are too many, those that are closest to refusing writes get labels.
+    Unless `shows_names`, a label has only the quota's position, since its prefix would reveal a part of protected keys.
+    """
     quotas = sorted(enumerate(store.quotas.all, 1), key=lambda each: -each[1].kept_bytes / each[1].max_bytes)
     shown = {
         labels(prefix=each.prefix.decode(errors="backslashreplace") if shows_names else f"(quota {at})"): each

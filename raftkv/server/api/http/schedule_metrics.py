@@ -15,7 +15,9 @@ from raftkv.wire import raft_pb2 as wire
 
 
 def read_schedules(server: Server) -> Iterator[wire.Schedule]:
-    """Read the schedules at the leader. Waits for the replica's lock, in steps between which other work goes on."""
+    """Read the schedules at the leader. Takes the replica's lock for one page at a time, so that other work can run in
+    between.
+    """
     request = wire.SchedulesRequest()
     while server.host.status().serving:
         page = server.read_locally(partial(read_page, request=request, may_read=lambda *_: True))

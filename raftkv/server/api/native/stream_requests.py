@@ -76,7 +76,8 @@ _SMALL_BATCH_BYTES: Final = 4096
 """The reply to a forwarded batch of at most this size is delayed until the next tick, unless it has a refusal. The
 follower needs the reply only for its flow control (services/requests/forwarding.py). An immediate reply would wake a
 second thread in the follower while the first one applies the write. With a few callers, these wake-ups cost the members
-a tenth of their processor time."""
+a tenth of their CPU time.
+"""
 _MEMORY_PER_BYTE: Final = 16
 """The free memory that each byte of a large response to a read needs. Encoding briefly takes several times the
 response's size, and several clients may read at once."""
@@ -102,8 +103,9 @@ CALLS: Final[Mapping[str, tuple[type[Message], Callable[[Server], Method]]]] = {
 }
 """What `ClientRequest.call` can name -> (type of the request, the server's method)."""
 _UNMEASURED_BYTES: Final = 4 << 20
-"""A range up to this size is copied into its reply. Measuring it first saves the copies, but takes as long as
-encoding it."""
+"""A range up to this size is copied into its reply. Larger ranges are measured first, which avoids the copies but takes
+as long as encoding them.
+"""
 _KINDS: Final = {name: kind_of_method(name) for name in (*CALLS, "Wait")}
 _CHANGES: Final = ("LeaseKeepAlive", "RenewLeases", "Wait")
 """The calls that change something. Their responses are short, and are sent even if the memory for responses is full: a
@@ -252,7 +254,7 @@ class StreamRequests:
             if self._meter is not None:
                 self._meter.end_get(id)
             return
-        # A cut response makes `get_many` read the keys again in steps, so cut only if memory is short.
+        # A truncated response makes `get_many` read the keys again in steps, so truncate only if memory is short.
         max_bytes = self.context.limits.max_read_bytes
         if found.size > max_bytes and found.size * _MEMORY_PER_BYTE > self.context.response_budget.largest_response:
             found = found.first(max_bytes)
@@ -282,7 +284,7 @@ class StreamRequests:
 
         def send_index(index: object) -> None:
             respond(index)
-            # Not when the request arrives: the index may have grown during its confirmation.
+            # Do this now, and not when the request arrives: the index may have grown during its confirmation.
             if request.sender and isinstance(index, int) and index != self._read_index:
                 self._read_index = index
                 self._server.host.enqueue(FollowerWaits(request.sender))

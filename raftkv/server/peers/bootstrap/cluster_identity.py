@@ -57,8 +57,9 @@ class ClusterIdentity:
         self._empty = EmptyMember(storage.identity, state, listen_s, rule)
         self._needs_init = rule is FoundingRule.INIT
         self._caller = ""
-        """With FOUNDING = init: the address of a member that is no founder, and has contacted this empty member. If the
-        cluster was recovered from that member, no founder knows of it, so the member has to be polled too."""
+        """With FOUNDING = init: the address of a member that is not a founder and has contacted this empty member. If
+        the cluster was recovered from that member, no founder knows of it, so the member has to be polled too.
+        """
         self.awaits_init = False
         """With FOUNDING = init: whether the member has no data and knows of no cluster, and so waits for
         `raftkv init`."""
@@ -69,7 +70,7 @@ class ClusterIdentity:
         self._succession = Succession(
             is_new_cluster(storage.identity, raft.configuration, raft.voted_for), ask_s, raft.now
         )
-        if not raft.log.last_index:  # an empty member gets data only from a leader, so it never has to give way
+        if not raft.log.last_index:  # an empty member gets data only from a leader, so it is never superseded
             self._succession.phase = Phase.ESTABLISHED
         self._now = raft.now
         self._news: deque[Callable[[], None]] = deque()
@@ -126,7 +127,7 @@ class ClusterIdentity:
         asked = {*self._suspects, *self._rivals, *refusing} if raft.leader_id else others
         if raft.leader_id == raft.id:
             # Poll the peers that were never heard from. One may have the data of another cluster, and sends no requests
-            # if it has no vote there, or if this node is no member there.
+            # if it has no vote there, or if this node is not a member there.
             asked.update(peer for peer in others if configuration.incarnation_of(peer) == NO_INCARNATION)
         callers = {_CALLER} if self._caller and not raft.log.last_index else set()
         return (others & asked) | self._former_peers.keys() | callers

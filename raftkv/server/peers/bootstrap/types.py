@@ -78,8 +78,9 @@ class Superseded(Stop):
 
 
 class Misplaced(Stop):
-    """An empty node was started as another member than the one that the cluster has at its address. It has to restart,
-    and join as that member."""
+    """An empty node was started with an identity that differs from the member which the cluster lists at its address.
+    It has to restart, and join as that member.
+    """
 
 
 class NoLeader(Exception):

@@ -58,7 +58,9 @@ same work."""
 
 
 class PeerCall(AnyCall, Protocol):
-    """A member's call, by either transport. In compiled code, a parameter of the type `Call` would refuse grpcio's."""
+    """A call from a member, over either transport. This is a protocol because compiled code would reject grpcio's calls
+    for a parameter of the type `Call`.
+    """
 
     @property
     def is_member(self) -> bool: ...
@@ -101,7 +103,7 @@ class CommitUser(Protocol):
 
 
 class SnapshotTaker(Protocol):
-    """snapshot/receiver.py, which lies above this folder."""
+    """The interface of snapshot/receiver.py, which this folder must not import."""
 
     def decode_offer(self, first: wire.InstallSnapshotRequest, me: int, number: int) -> Any: ...
 
@@ -229,7 +231,9 @@ class PeerCalls:
         )
 
     def _admit_confirm_stream(self, call: PeerCall, first: wire.ConfirmRequest) -> None:
-        """Unlike `_admit`, this notes nothing: a ConfirmRequest is no sign of a working leader."""
+        """Check the first request of a ConfirmStream. Unlike `_admit`, this records nothing, since a ConfirmRequest
+        does not prove that the leader works.
+        """
         self._require_member(call)
         try:
             self._host.membership.admit(first)
@@ -298,7 +302,9 @@ class PeerCalls:
         )
 
     def check_leader(self, leader: int) -> None:
-        """A stream of this leader has ended. If its process seems to have ended too, tell the algorithm."""
+        """After a leader's stream has ended, check whether its process seems to have stopped, and if so tell the
+        algorithm.
+        """
         addresses = self._host.membership.all_addresses_of(leader)
         if not addresses or self._host.status().leader_id != leader:
             return
@@ -345,8 +351,9 @@ class PeerCalls:
         self._admit_member(call, sender)
 
     def _known_sender(self, identity: wire.Identity) -> int:
-        """Return the sender's id if it is a member that knows this cluster, else 0. DOCTOR advises to trust its
-        address, so a stranger's word is not enough."""
+        """Return the sender's id if it is a member that knows this cluster, else 0. DOCTOR may advise trusting the
+        sender's address, so a claimed id alone is not enough.
+        """
         membership = self._host.membership
         if membership.cluster_id:
             is_of_cluster = identity.cluster_id == membership.cluster_id

@@ -99,8 +99,9 @@ class ResponseBudget:
         self._share = int(self._half * share)
         self.reserve_bytes = limit // 8
         self.is_reserve_used_up = False
-        """Whether responses of etcd's API wait because the `reserve_bytes` are used up. `LargeResponseSender`
-        sets this flag."""
+        """Whether responses of etcd's API are waiting because the `reserve_bytes` are used up. `LargeResponseSender`
+        sets this flag.
+        """
         self._used = [0, 0]
         """The bytes used by small responses, and by large ones."""
         self._lock = threading.Lock()  # guards the above
@@ -180,10 +181,11 @@ class ResponseBudget:
         self._holders.discard(holder)
 
     def disconnect_stuck(self, since: float) -> None:
-        """While the budget is short, disconnect the clients that have read no response since this time. Each is allowed
-        as much more time as its unread responses take at SLOWEST_BYTES_PER_S."""
+        """While the budget is short, disconnect the clients that have read no response since this time. Each client
+        gets extra time to read its unsent responses at SLOWEST_BYTES_PER_S.
+        """
         if sum(self._used) < self._share:
-            return  # the budget is short for no address
+            return  # no address can have used up its share
         for holder in self._holders.copy():
             if not self.is_short_for(holder.account):
                 continue

@@ -28,8 +28,9 @@ type _Ranged = rpc.Compare | rpc.RangeRequest | rpc.DeleteRangeRequest
 
 
 def parts_of_batch(store: Store, batch: bytes) -> list[tuple[slice, int]]:
-    """Divide a valid batch into parts that each fit into a wave, or have only one request that visits a range. Returns
-    the positions of each part's operations, and its cost. Returns no part if the batch is cheap."""
+    """Split a valid batch into parts that each fit into a wave. A single request that exceeds a wave gets a part of its
+    own. Returns the positions of each part's operations, and its cost. Returns no part if the batch is cheap.
+    """
     parts: list[tuple[slice, int]] = []
     start = end = cost = 0
     for position, (code, kind, message, _, _) in enumerate(decode_fields(batch)[3]):
@@ -86,7 +87,9 @@ def _add_ranges(request: rpc.TxnRequest, ranges: list[_Ranged]) -> None:
 
 
 def _visits_all(read: rpc.RangeRequest) -> bool:
-    """Whether a read may visit all keys of its range. A lock looks up its oldest ticket in an order that is cached."""
+    """Whether a read may visit all keys of its range. The lookup of a lock's oldest ticket does not, since it uses a
+    cached order.
+    """
     if read.limit == 1 and read.sort_target == rpc.RangeRequest.CREATE:
         return False
     is_filtered = read.min_mod_revision or read.max_mod_revision or read.min_create_revision or read.max_create_revision

@@ -1,7 +1,7 @@
 """Refuses requests that the state machine would accept, although they harm other clients.
 
-What the state machine accepts can't change without a new version of it, so the leader refuses them before it proposes
-them. Safe from any thread.
+The state machine can't refuse them without a new version, so the leader refuses them before it proposes them. Safe from
+any thread.
 
 One such request is a transaction that would evict all keys of a quota, and then its own keys too. Its field `reserve`
 lets it exceed the quota, but eviction then continues until the prefix is within the quota itself.

@@ -69,7 +69,8 @@ class Checks:
 
     def require_current_version(self) -> None:
         """Raise RpcError unless the state machine has the latest version that the log records. A new leader may not
-        have applied that entry yet, and would take the cluster for an older one."""
+        have applied that entry yet, and would then assume an older cluster version.
+        """
         host = self._host
         if not (host.is_leader and host.state.applied_term == host.term):
             raise RpcError(StatusCode.FAILED_PRECONDITION, "this member is not the leader, or has only just become it")

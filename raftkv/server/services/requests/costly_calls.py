@@ -1,7 +1,7 @@
-"""Lets the expensive writes of etcd's API wait for their turn (admission/turns.py), at the member that receives them.
+"""Throttles the expensive writes of etcd's API (admission/turns.py), at the member that receives them.
 
-A follower does that before it forwards them. At the leader, the writes and renewals of all its other clients would have
-to wait too, since they share one stream.
+A follower throttles them before it forwards them. If the leader did so, it would also delay the writes and renewals of
+the follower's other clients, which share the same stream.
 """
 
 import logging
@@ -29,7 +29,9 @@ LONGEST_WAIT_S: Final = 60.0
 
 
 class CostlyCalls:
-    """Safe from any thread. The concurrent calls of a client have no order, so its cheap ones pass too."""
+    """The expensive calls of this member. Safe from any thread. A client's concurrent calls have no order, so its cheap
+    calls may overtake its expensive ones.
+    """
 
     def __init__(self, host: Host, turns: Turns, budget: RequestBudget, max_operations: int) -> None:
         """A call counts towards `budget` while it waits. `max_operations` is as for `KV`."""
@@ -51,7 +53,7 @@ class CostlyCalls:
     ) -> object:
         """Call the method, at once if the request is cheap. `client` returns what identifies the request's client."""
         cost = cost_of(self._host.state, request)
-        # Transactions that only read take turns with other long reads (kv/range_reads.py).
+        # Read-only transactions are throttled together with other long reads instead (kv/range_reads.py).
         if not cost or (isinstance(request, rpc.TxnRequest) and check_transaction(request, self._max_operations)):
             return method(request, caller, respond)
         call = _CostlyCall(self, method, request, caller, respond, account)
@@ -113,7 +115,7 @@ class _CostlyCall(Pending):
         try:
             # If rights have changed meanwhile, the state machine refuses the write (auth/authorize.py).
             serve(self._method, self._request, self._caller, self._finish)
-        except Exception:  # all other expensive writes would wait for ever
+        except Exception:  # always finish, or all other expensive writes would wait for ever
             log.exception("a call has failed for a reason that is a bug")
             self._finish(INTERNAL)
 

@@ -1,4 +1,4 @@
-"""Lets the takes of large jobs enter the log in waves, so that other clients' writes pass between them.
+"""Proposes the takes of large jobs in limited waves, so that other clients' writes can run between the waves.
 
 A take (the operation that takes a job from a queue) is a few bytes in the log, so no limit on requests or on
 replication slows it, but each member copies its job.

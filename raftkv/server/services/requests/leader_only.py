@@ -2,8 +2,8 @@
 
 A request is never forwarded, and has no timeout here. It counts towards the budget for waiting requests instead.
 
-No thread waits for an outcome: the replica passes it to a `_LeaderOnlyWaiter`, which responds. With a waiting thread
-for each call, a node served less than a third as many.
+No thread waits for an outcome: the replica passes it to a `_LeaderOnlyWaiter`, which responds. A waiting thread for
+each call would cut the throughput to less than a third.
 """
 
 from collections.abc import Callable, Sequence
@@ -58,7 +58,7 @@ class Requester(Protocol):
     """The call in which requests arrive. Each request has an id in it."""
 
     caller: Caller
-    """Renewed before each request, unless it is unchecked."""
+    """The caller, whose rights are refreshed before each request unless it is unchecked."""
     account: Account
 
     @property
@@ -161,7 +161,7 @@ class LeaderOnly:
         waiter = _LeaderOnlyWaiter(self, requester, id, len(logged), finish, is_write=True, taken=taken)
         if self.budget.used > UNCOUNTED_BYTES and codes.translate(None, GRANT_NOTHING):
             waiter.end_grants = self._leases.limit.count_pending(batch)
-        # A forwarded write has had its turn at the follower (costly_calls.py).
+        # The follower has already throttled a forwarded write (costly_calls.py).
         may_cost = _REQUEST in codes and not is_forwarded and self._host.is_leader
         parts = parts_of_batch(self._host.state, batch) if may_cost else None
         if parts or order.stream in self.turns.waiting:
@@ -249,8 +249,9 @@ class LeaderOnly:
         respond: Callable[[Sequence[bytes]], None],
         run_long: RunInBackground,
     ) -> None:
-        """`respond` gets the keys with this prefix, sorted. If they are many, `run_long` sorts them and responds, which
-        would hold the replica's lock for too long."""
+        """List the keys with this prefix, and pass them to `respond` in sorted order. A long list is sorted in
+        `run_long`, since that would otherwise hold the replica's lock for too long.
+        """
         caller = requester.caller
         authorization = Authorization(caller, [ReadKeys(*prefix_range(prefix))])
         caller.require(authorization.permissions)
@@ -268,7 +269,9 @@ class LeaderOnly:
 
 
 def _if_still_allowed(caller: Caller, keys: Sequence[bytes], is_single: bool, respond: Done, found: Found) -> None:
-    """Respond to a read of keys, which must show nothing that was written after the caller had lost its right."""
+    """Respond to a read of keys if the caller may still read them. The response must show nothing that was written
+    after the caller lost that right.
+    """
     if caller.is_outdated:
         try:
             Authorization(caller, [ReadKeys(key) for key in keys if key]).check()

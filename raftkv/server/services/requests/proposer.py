@@ -1,5 +1,5 @@
-"""Passes the requests of both policies to the replica, and has the policy *any member*, for etcd's API and for the
-member itself:
+"""Passes requests to the replica. This serves the policy *leader only* (leader_only.py), and implements the policy *any
+member*, which etcd's API and the member itself use:
 
 * The leader collects writes into batches. A follower forwards them to the leader (forwarding.py), and responds once it
   has applied the write itself, so that its client can read its own writes there.
@@ -66,7 +66,7 @@ class Shortcut[T](Protocol):
 
 
 class Link(Protocol):
-    """The way to the leader (forwarding.LeaderLink)."""
+    """The connection to the leader (forwarding.LeaderLink)."""
 
     def write(self, operation: Operation, done: Done, auth_revision: int, call: int) -> None: ...
     def read_index(self, done: Done, deadlines: Sequence[int]) -> None: ...
@@ -162,9 +162,10 @@ class Proposer:
         `shortcut` has the same result as `read`. For the other arguments see `Query`."""
         if shortcut is not None and (result := shortcut(keys)) is not None:
             return result
-        waiter = wait()  # now, so that the read counts towards its limits while it waits for the confirmation
-        # Read now, and respond after the confirmation. Then the read does not see a write that its client has sent
-        # after it, as under the lease. Any state between its arrival and its response is linearizable.
+        waiter = wait()  # create it now, so that the read counts towards its limits while it awaits the confirmation
+        # Read now, and respond after the confirmation. As with a lease read, the result then excludes the writes that
+        # the client sends after the read. It is linearizable, since it is a state from between the read's arrival and
+        # its response.
         term = 0 if shortcut is None else self.host.serving_term
         early = shortcut(keys, confirmed_in=term) if shortcut is not None and term else None
         go_on = partial(self._read_confirmed, read, waiter, keys, deadlines, shortcut, early, term)
@@ -195,7 +196,9 @@ class Proposer:
     def _early_or_read(
         self, early: object, read_in: int, read: Callable[[StateMachine], Any], machine: StateMachine
     ) -> object:
-        """The replica serves a query only after it has confirmed its present term."""
+        """Return `early` if it was read in the current term, and otherwise read again. The replica calls this only
+        after it has confirmed that term.
+        """
         return early if self.host.serving_term == read_in else read(machine)
 
     def run_round(self) -> None:
@@ -282,7 +285,7 @@ class Proposer:
         self.host.enqueue(LocalQuery(partial(_guarded, read, False), self._wait(done), index))
 
     def run_locked(self, work: Callable[[StateMachine], None]) -> None:
-        """Let the thread that holds the replica's lock do this soon."""
+        """Schedule `work` on the thread that holds the replica's lock."""
         self.read_after(0, work, lambda _: None)
 
     def flush(self) -> None:
@@ -391,7 +394,7 @@ class Proposer:
     ) -> None:
         """Read once this member has applied everything that the leader has applied by now."""
         deadlines = _deadlines_of(self.host.state, keys) if keys else set()
-        # No nested functions here: compiled, they would form a reference cycle with their common environment.
+        # Avoid nested functions: when compiled, they would form a reference cycle with their closure.
         query = read if is_repeated else partial(_read_unless_behind, read, keys, deadlines)
         waiter = _AnyMemberWaiter(self, [number], ask_again=partial(self._read_as_follower, read, number, keys, True))
         self._link.read_index(partial(self._read_at_index, query, number, waiter), [*deadlines])
@@ -501,6 +504,6 @@ class _AnyMemberWaiter:
             return None
         if isinstance(outcome, NotLeader):
             return failures.LEADER_CHANGED
-        # The leases repeat their own entries at the next leader after TIMED_OUT_LEADER_LOST.
+        # The lease service proposes its own entries again at the next leader after TIMED_OUT_LEADER_LOST.
         is_final = isinstance(outcome, Refused) and self._term is None
         return failures.NOT_STORABLE if is_final else failures.TIMED_OUT_LEADER_LOST

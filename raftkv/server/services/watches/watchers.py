@@ -12,7 +12,7 @@ from raftkv.server.services.watches.range_tree import Range, RangeTree
 from raftkv.wire.etcd.rpc_pb2 import WatchResponse
 
 _MANY_CHANGES: Final = 500
-"""Other threads may run before each piece with at least this many changes, since a revision may have a million."""
+"""Yield to other threads before each piece with at least this many changes, since a revision may have a million."""
 _new_change: Final = partial(tuple.__new__, Change)
 """Like `Change._make`, but runs no Python code."""
 
@@ -124,7 +124,7 @@ class WatcherIndex:
             self._other_count -= 1
 
     def divide(self, pieces: list[Columns]) -> list[tuple[list[KeyWatcher], list[Change]]]:
-        """For each watched range that has changed: its watchers and its changes."""
+        """Return the watchers and the changes of each watched range that has changed."""
         divided: dict[Range, list[Change]] = {}
         for keys, records, previous in pieces:
             if len(keys) >= _MANY_CHANGES:

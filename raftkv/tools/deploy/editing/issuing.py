@@ -176,8 +176,8 @@ class Issuer:
     def _is_retired(self, key: PrivateKey, leaf: Leaf) -> bool:
         """Return whether the key must be replaced: it is revoked, or belongs to a removed machine or a replaced CA.
 
-        Such a key may have leaked. Certificates are public, so whoever has stolen the key could use a new certificate
-        for it too.
+        Such a key may have leaked. Certificates are public, so an attacker with the key could use a new certificate for
+        it too.
         """
         id = key_id(key)
         removed = {each.holder for each in self._cluster.removed}

@@ -84,7 +84,7 @@ def _export_current(client: Client, prefix: bytes, progress: Callable[[int], Non
         former = live_keys(client, unknown[0], unknown[-1], revision) if unknown else {}
         keys = []
         for entry in page:
-            # The mark of a started job counts however long its lease lasts.
+            # Export the mark of a started job without its lease's expiry.
             if not entry.lease or is_started_hold(entry.key, entry.value):
                 keys.append(ExportedKey(entry.key, entry.value, entry.created_revision))
             elif (expiry := expiries[entry.lease]) is not None:

@@ -62,14 +62,14 @@ _ORDERED_BATCH_KEYS: Final = 500
 _AMPLE_BYTES: Final = 8 * BATCH_BYTES
 """Enough free space for a batch, and for what other programs write at the same time."""
 _SPECIAL: Final = re.compile(rb"/\.|chord-unlock-")
-"""Occurs in each key of a queue, a schedule or a chord. It spares the other keys the slower checks."""
+"""Matches every key of a queue, a schedule or a chord. Other keys skip the slower checks."""
 _PRIORITIES: Final = {b"%d" % number: number for number in range(-MAX_PRIORITY, MAX_PRIORITY + 1) if number}
 
 
 class _Job(NamedTuple):
     line: ExportedKey
     delay: ExportedKey | None
-    """The job's key in `.taken`. The hold of a worker becomes a delay, which ends when that hold would have."""
+    """The job's key in `.taken`. The hold of a worker becomes a delay, which ends when that hold would have expired."""
     priority: int
     order: Order | None
 
@@ -141,8 +141,9 @@ class Import:
         return f"{summary}; {self._expired} had expired" if self._expired else summary
 
     def _set_aside_started(self, keys: dict[bytes, ExportedKey]) -> None:
-        """Turn each job that had started into a failed job, and its hold into the record of the failure. Its worker
-        holds no job of the import, and it must not run again by itself."""
+        """Turn each job that had started into a failed job, and its hold into the record of the failure. No worker
+        holds the imported job, and it must not be redelivered automatically.
+        """
         for hold in [each for each in keys.values() if is_started_hold(each.key, each.value)]:
             name, _, id = split_key(hold.key)
             mark = decode_mark(keys.pop(hold.key).value)
@@ -205,7 +206,9 @@ class Import:
         self._count(1, is_new or not self._only_missing)
 
     def _write_limits(self, limits: ExportedKey) -> None:
-        """Use the operation, since a cluster that would ignore the key refuses it."""
+        """Write a queue's limits with SetQueueLimits. An older cluster refuses that operation, whereas it would
+        silently ignore the key.
+        """
         operation = encode_arguments(ops.SetQueueLimits(limits.key.removesuffix(LIMITS), limits.value))
         try:
             is_missing = not (self._only_missing and self._client.get(limits.key) is not None)
@@ -216,7 +219,9 @@ class Import:
         self._count(1, is_missing)
 
     def _write_chord_counter(self, counter: ExportedKey, parts: int) -> None:
-        """Write the key until its version is the number of finished parts. Otherwise the chord would never end."""
+        """Write the counter repeatedly, until its version is the number of finished parts. Otherwise the chord would
+        never end.
+        """
         if (ttl := _seconds_left(counter)) == 0:
             self._expired += 1
             return
@@ -247,14 +252,16 @@ class Import:
         self._show_progress()
 
     def _finish_job(self, puts: list[Put], outcome: bool | Error) -> bool:
-        """Write a job that its operation could not put, if need be. Returns whether the job counts as imported."""
+        """If the operation could not put a job, write the job's keys directly where necessary. Returns whether the job
+        counts as imported.
+        """
         if _is_too_large(outcome):
             outcome = _write_large(self._client, puts, if_absent=True)
         if isinstance(outcome, Error):
             raise outcome
         if outcome or self._only_missing:
             return outcome
-        # Overwriting a job's key would count as an attempt. So the same job is left alone, and another one is deleted.
+        # Overwriting a job's key would count as an attempt. So keep an identical job, and delete a different one first.
         if self._client.get(puts[0].key) not in (None, puts[0].value):
             name, _, id = split_key(as_bytes("key", puts[0].key))
             self._client.transaction(then=[Delete(name + part + id) for part in (JOBS, TAKEN, PRIORITY)])
@@ -264,7 +271,9 @@ class Import:
     def _with_new_revisions(
         self, records: list[ExportedKey], failed: Mapping[bytes, ExportedKey]
     ) -> Iterator[ExportedKey]:
-        """Yield the records. That of a failed job names the job's revision, which is another one after the import."""
+        """Yield the records. A failure record names its job's revision, so it is updated to the revision after the
+        import.
+        """
         revisions = {}
         try:
             for name in {split_key(record.key)[0] for record in records if _failed_job_of(record.key)}:
@@ -358,7 +367,8 @@ def _extract_jobs(keys: dict[bytes, ExportedKey]) -> list[_Job]:
             del keys[name + ORDER + id]
         jobs.append(_Job(keys.pop(key), delay, number, decoded))
     jobs.sort(key=lambda job: (job.line.created, job.order.position if job.order else 0))
-    # A job can't overtake those before it with its ordering key, so it counts with the lowest of their priorities.
+    # A job can't overtake earlier jobs with the same ordering key, so sort it by the lowest priority among them and
+    # itself.
     lowest: dict[tuple[bytes, bytes], int] = {}
     priorities: dict[bytes, int] = {}
     for job in jobs:
@@ -419,8 +429,9 @@ def _failed_job_of(key: bytes) -> bytes:
 
 
 def _with_revision(record: ExportedKey, old: int, new: int) -> ExportedKey:
-    """Let a failure record name the revision `new`, unless it describes an earlier job than that of the revision `old`.
-    `old` is 0 if the export does not have it."""
+    """Change the revision in a failure record from `old` to `new`. A record with another revision describes an earlier
+    job, and stays unchanged. `old` is 0 if the export lacks the job's revision, and then matches any record.
+    """
     with suppress(ValueError, LookupError, TypeError, RecursionError):
         fields = json.loads(record.value)
         if old in (fields["revision"], 0):

@@ -133,8 +133,9 @@ def caught(numbers: Sequence[int]) -> Iterator[list[int]]:
 
 @contextmanager
 def interruptible() -> Iterator[None]:
-    """Let the first Ctrl-C in this block raise KeyboardInterrupt. Afterwards SIGINT has its former handler, so a caller
-    that has `caught` the signal gets the exception nowhere else."""
+    """Let the first Ctrl-C in this block raise KeyboardInterrupt. Afterwards SIGINT has its former handler, so within
+    `caught`, only this block can raise KeyboardInterrupt.
+    """
 
     def interrupt(*_: object) -> None:
         signal.signal(signal.SIGINT, before)  # the exception may come too late for the `finally`
@@ -175,8 +176,8 @@ def run_program(held: Held, stdin: int | None, stdout: int | None) -> tuple[int,
                 stdin=stdin,
                 stdout=stdout,
                 start_new_session=not shares_terminal,
-                # The new process tells the helper its id before it becomes the program. If this process did so
-                # afterwards, it could be killed in between, and the program would go on without the lease.
+                # The child sends its id to the helper before it calls exec. If this process did so afterwards, it could
+                # be killed in between, and the program would go on without the lease.
                 preexec_fn=lambda: its_input.write(b"%d\n" % (sign * os.getpid())),
             )
         except (OSError, ValueError) as error:  # ValueError: a zero byte in a word

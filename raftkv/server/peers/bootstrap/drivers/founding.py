@@ -22,8 +22,7 @@ from raftkv.server.peers.wait_log import WaitLog, describe_wait
 from raftkv.wire import raft_pb2 as wire
 
 _LISTEN_MARGIN: Final = 0.5
-"""An empty founder listens for a leader for as long as a leader pauses between two attempts to reach it, plus this many
-seconds."""
+"""An empty founder listens for a leader for the length of a leader's reconnect backoff, plus this many seconds."""
 
 
 @dataclass(frozen=True, slots=True)
