@@ -1,4 +1,4 @@
-"""The arguments and the error of `set_many`. pipeline/bulk.py sends its writes."""
+"""Encodes the arguments of `set_many`, and builds its error. pipeline/bulk.py sends its writes."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple

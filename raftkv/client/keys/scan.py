@@ -18,13 +18,15 @@ from raftkv.wire.etcd.kv_pb2 import KeyValue
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest, RangeResponse
 
 _PAGE_BYTES: Final = 2 << 20
-"""The size at which `Pages` aims. Several clients can read such pages at once from the smallest node."""
+"""The target size of a page. Several clients can read such pages at once from the smallest node."""
 _FEW_KEYS: Final = 16
 """The most keys in the first page, and in the page after a timeout."""
 _SCANNED_KEYS: Final = 1000
 """The most keys in a page of an `EntryScan`. The leader reads so many without copying its index."""
 _GROWTH: Final = 4
-"""The most by which the number of keys grows from one page to the next, and by which it falls after a refusal."""
+"""The largest factor by which the number of keys grows from one page to the next. After a refusal, it shrinks by this
+factor.
+"""
 _REPLACED: Final = "the cluster was replaced while its keys were read; try again"
 
 type Read = Callable[[RangeRequest], Awaitable[RangeResponse]]
@@ -63,8 +65,8 @@ def exceeds_memory(error: NotApplied) -> bool:
 
 
 async def read_in_pages(read: Read, request: RangeRequest, patience_s: float) -> RangeResponse:
-    """Return the keys and the header with which a member with more memory would respond to this request for the
-    current keys of a range, in ascending order.
+    """Read the current keys of a range in ascending order, page by page, and return them as one response. This is for a
+    response that would not fit into the member's memory.
 
     All pages are read at the revision of the first. If that revision is compacted meanwhile, or the cluster is
     replaced, the read begins again, unless it has taken `patience_s` seconds already. Raises NotApplied.
@@ -90,8 +92,8 @@ async def _read_at_one_revision(read: Read, request: RangeRequest) -> RangeRespo
 class Pages:
     """Reads the current keys of a range in ascending order, all at the revision of the first page.
 
-    The leader ends a page at `max_bytes`, but one of 2.0.0 ignores this field. So the size of each page also decides
-    how many keys the next one may have.
+    The leader ends a page at `max_bytes`, but a leader of 2.0.0 ignores this field. So the size of each page also
+    decides how many keys the next one may have.
     """
 
     def __init__(self, request: RangeRequest) -> None:
@@ -109,7 +111,9 @@ class Pages:
         return self._rest.revision
 
     async def next_page(self, read: Read, max_keys: int = sys.maxsize) -> RangeResponse:
-        """Raises NotApplied, with the code OUT_OF_RANGE if the revision is compacted or the cluster was replaced."""
+        """Read the next page. Raises NotApplied, with the code OUT_OF_RANGE if the revision is compacted or the cluster
+        was replaced.
+        """
         rest = self._rest
         page = await self._read_what_fits(read, min(self._count, self._left, max_keys))
         if not rest.revision:

@@ -1,4 +1,4 @@
-"""A bulk write: any number of operations that take one place in the order of a client's calls.
+"""A bulk write: any number of operations that occupy a single position in the order of a client's calls.
 
 It waits in the session's queue like a single write. At the front of the queue it creates its *parts*, one ordinary call
 for each operation, and only as many as the next request can take. So its size does not count towards the limits of the
@@ -19,7 +19,9 @@ type Write = tuple[int, bytes, bytes, bytes]
 
 
 class BulkCall(PendingCall):
-    """It ends after all its parts. Its own outcome is an Error only if it was stopped early, as by its timeout."""
+    """A call for many writes, which ends after all its parts. Its own outcome is an Error only if it was stopped early,
+    as by its timeout.
+    """
 
     def __init__(self, writes: Sequence[Write], deadline: float, max_size: int) -> None:
         """The call counts as at most `max_size` bytes while it waits."""
@@ -58,7 +60,9 @@ class BulkCall(PendingCall):
         return parts
 
     def collect(self) -> bool:
-        """Keep only the outcomes of the first parts that have ended. Returns whether all writes have ended."""
+        """Replace the leading parts that have ended by their outcomes, to free memory. Returns whether all writes have
+        ended.
+        """
         outcomes = []
         for part in self.parts:
             if part.outcome is PENDING:
@@ -70,11 +74,12 @@ class BulkCall(PendingCall):
         return len(self._outcomes) == len(self.writes)
 
     def outcomes(self, error: Error | None) -> list[Any]:
-        """Return the result or the Error of each write. Those that have not ended get `error`, with which the caller's
-        wait has ended."""
+        """Return the result or the Error of each write. Unfinished writes get `error`, which has ended the caller's
+        wait.
+        """
         if error is not None and self.outcome is PENDING and not self.withdraw():
             error = partly_done(error, "the write may have been applied")
-        parts = self.parts.copy()  # first, since a step may be collecting them
+        parts = self.parts.copy()  # copy these first, since an I/O step may be running `collect`
         outcomes = self._outcomes.copy()
         outcomes += [error] * (len(self.writes) - len(outcomes))
         for part in parts:

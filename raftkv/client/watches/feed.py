@@ -87,7 +87,7 @@ class Feed(RemoteWatcher):
         self._error: Error | None = None
         """The error with which the watch has ended."""
         self.outlasts_outage = False
-        """Whether the beginning waits for the cluster for ever, and not only for the client's timeout."""
+        """Whether starting the watch waits through an outage, instead of failing after the client's timeout."""
         self._beginning = spawn(self._begin(reads_state=with_state and not revision))
 
     @property
@@ -162,7 +162,7 @@ class Feed(RemoteWatcher):
 
     def fail(self, error: Error) -> None:
         if isinstance(error, Compacted) and self.next_revision < error.revision <= self._first:
-            self.next_revision = error.revision  # only changes that the watch would drop are gone
+            self.next_revision = error.revision  # the compaction has removed only changes that this feed would skip
             self._hub.add(self)
         elif self._with_state and isinstance(error, Compacted | Replaced):
             if isinstance(error, Replaced):
@@ -223,7 +223,7 @@ def feed_opener(
         checked_number("revision", revision)
     if keys[1] and (size := max(map(len, keys))) > _MAX_BOUND_BYTES:
         raise WrongValue(f"a bound of the range has {size} bytes, too many for a watch: watch a shorter prefix")
-    # A partial, not a closure: pickling a watch then fails with the store's error.
+    # Use a partial instead of a closure, so that pickling a watch fails with the store's helpful error.
     return partial(_open_feed, store, keys, revision, previous, state, hides_tickets)
 
 

@@ -44,8 +44,8 @@ STATE_BYTES_PER_LEASE: Final = 16 << 10
 """One lease is allowed for each multiple of this size in MAX_STATE_BYTES. A lease takes about 700 bytes, so all leases
 together take 4% of that limit."""
 _FREE_BYTES_PER_LEASE: Final = 2 << 10
-"""If MAX_STATE_BYTES was lowered to fit the machines' memory, the limit is one lease for each multiple of this size
-that is free in the store, but no higher than the default limit. A member's budget counts the memory of its leases.
+"""If MAX_STATE_BYTES was lowered to fit the machines' memory, the limit rises to one lease for each multiple of this
+size that is free in the store, but not above the default limit. A member's budget counts the memory of its leases.
 """
 MIN_LEASES: Final = 1000
 RESERVED_LEASES: Final = 10_000

@@ -1,4 +1,4 @@
-"""Lets an expensive batch of the native API wait for its turn (admission/turns.py).
+"""Throttles the expensive batches of the native API (admission/turns.py).
 
 A client joins its concurrent calls into one batch, and a member applies an entry without interruption. So a batch with
 several expensive requests enters the log in parts, each in a turn of its own. Its client gets one response at the end.
@@ -84,7 +84,8 @@ class _Part:
         return self._outcomes.is_waiting()
 
     def respond(self, outcome: Outcome) -> None:
-        self._outcomes.add(self._number, outcome)  # first: a failure keeps the stream's later writes from being applied
+        # do this first, since a failure must keep the stream's later writes from being applied
+        self._outcomes.add(self._number, outcome)
         turn, self.turn = self.turn, None
         if turn is not None:
             self._turns.end(turn)
