@@ -382,7 +382,7 @@ class Store:
 
     def delete_each(self, keys: list[bytes]) -> list[Result]:
         """Apply a batch of DELETEs of keys outside queues. Like `set_all`, this has the outcome of applying each by its
-        effect, in half the time."""
+        effect, in two thirds of the time."""
         records = self._records
         results: list[Result] = []
         deleted: list[bytes] = []
