@@ -1,4 +1,4 @@
-"""Runs raftkv/tools/datadir/main.py as `python -m raftkv.admin`, which the scripts that 2.0.0 has installed call."""
+"""Runs raftkv/tools/datadir/main.py as `python -m raftkv.admin`. The scripts that 2.0.0 installed call it that way."""
 
 import sys
 

@@ -1,4 +1,5 @@
-"""The first import of raft_node.py, client.py and storage.py, which run in a clone that pip may never have checked.
+"""Checks Python's version for raft_node.py, client.py and storage.py, which import this module first. They run from a
+git clone, where pip may never have checked it.
 
 Python 3.6 has to get as far as python_check.py, so this file and those three keep to its syntax.
 """

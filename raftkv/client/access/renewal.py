@@ -1,4 +1,5 @@
-"""Lets a running client follow its files: a renewed certificate, changed CAs, revocations, and its addresses.
+"""Reloads a running client's files when they change: a renewed certificate, changed CAs, revocations, and its
+addresses.
 
 A connection may stay open for years, and members see a certificate only in a handshake. So after a renewal the client
 connects to each member once. Otherwise they would go on warning about the old certificate, and a change of CAs would

@@ -1,7 +1,7 @@
 """Heartbeat leases, which belong to no client: each use renews them, and they stay when a client closes.
 
-They are for keys that expire when nothing has happened for a while. Unlike a time to live, a lease does not count an
-outage, in which nothing can happen.
+They are for keys that expire when nothing has happened for a while. Unlike a time to live, a lease does not count down
+during an outage, when no client could renew it.
 """
 
 __lazy_modules__ = ["raftkv.client.store"]

@@ -1,4 +1,4 @@
-"""The rule for interrupts, which all code follows that runs on a caller's thread.
+"""The rules for interrupts. All code that runs on a caller's thread follows them.
 
 An *interrupt* is a signal handler (Ctrl-C, a time limit) or a finalizer. It may raise an exception or call the client,
 and it may come between any two instructions: also in a `finally` block, and on Python 3.14 between a lock's `__enter__`
@@ -14,8 +14,8 @@ and its block (CPython issue 148874). Therefore:
 5. An interrupt that calls the client can't wait for the I/O step that it has suspended. It uses a fallback connection.
 6. An event loop gets a callback twice if others depend on it, since an interrupt may end one before its first line.
 
-The locks of `concurrent.futures` are beyond this rule: pipeline/futures.py replaces a thread that is stuck at one.
-So are those of `logging`, which the program shares.
+The locks of `concurrent.futures` and `logging` do not follow these rules. pipeline/futures.py replaces a thread that is
+stuck at a future's lock.
 """
 
 import threading

@@ -1,4 +1,6 @@
-"""How a client describes its process to a member. The description decides no right, since any client can make it up."""
+"""How a client describes its process to a member. The description never affects permissions, since any client can make
+it up.
+"""
 
 import os
 import socket

@@ -32,7 +32,7 @@ def _parse_network(word: str) -> Network:
     # In 203.0.113.7/2, a digit is probably missing. Rounding it down would trust a quarter of the internet.
     if int(ip_address(word.partition("/")[0])) != int(network.network_address):
         raise AddressError(f"{word!r} is not the start of its range: write {network}, or the address alone")
-    # `parse_ip` turns a caller's IPv4-mapped address into the IPv4 address, so the range has to follow.
+    # `parse_ip` converts a caller's IPv4-mapped address to IPv4, so convert the range too.
     if isinstance(network, IPv6Network) and (mapped := network.network_address.ipv4_mapped) is not None:
         network = IPv4Network((mapped, network.prefixlen - _MAPPED_PREFIX_BITS))
     if network.network_address.is_unspecified and network.num_addresses == 1:

@@ -526,7 +526,7 @@ class Stream(Channel):
     def _lost(self, error: OSError) -> ConnectionLost:
         if not isinstance(error, ssl.SSLError):
             return ConnectionLost(describe(error) or str(error))
-        from raftkv.common.rpc.tls.contexts import explain  # here, because mypyc ignores `__lazy_modules__`
+        from raftkv.common.rpc.tls.contexts import explain  # imported here, because mypyc ignores `__lazy_modules__`
 
         details = explain(error)
         self._end(RpcError(StatusCode.PERMISSION_DENIED, details))  # another attempt would fail too

@@ -88,8 +88,8 @@ class Chord:
     def _count(self, id: bytes, values: dict[bytes, str | bytes], value: bytes, reserve: int) -> list[list[Entry]]:
         """Store a part's result and count it. Returns the entries of the keys `count`, `size` and `added`.
 
-        A transaction with a time to live needs a lease. To save its grant, the parts that end within one second share
-        the lease of the first of them.
+        A transaction with a time to live needs a lease. To avoid a grant for each part, the parts that end within one
+        second share the lease of the first of them.
         """
         backend = self._backend
         part = self._prefix + b"part/" + id

@@ -148,8 +148,9 @@ class AppendEntriesReply(Envelope):
     reached: tuple[int, ...] = ()
     """With `cannot_connect`: the other voters to which its new connections succeed, and whose own reach it."""
     has_lost_directory: bool = False
-    """On success: whether the follower's data directory was deleted, so that `match_index` promises nothing
-    (durability.py)."""
+    """On success: whether the follower's data directory was deleted, so that the entries up to `match_index` are not
+    durable (durability.py).
+    """
 
 
 @dataclass(frozen=True, slots=True)

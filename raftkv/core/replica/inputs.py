@@ -113,7 +113,8 @@ class Query:
     deadlines: Sequence[int] = ()
     """Further keys to delete first if they are overdue, by the ids of their deadlines."""
     confirmed_in: int = 0
-    """The term in which a quorum has confirmed this leader since the read arrived (tracker.py); 0: none."""
+    """The term in which a quorum has confirmed this leader since the read arrived (confirmation_tracker.py); 0: none.
+    """
 
 
 @dataclass(frozen=True, slots=True)

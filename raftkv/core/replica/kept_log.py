@@ -53,7 +53,7 @@ class KeptLog:
         allowed_bytes = self._allowed_bytes(snapshot_bytes)
         kept_bytes = int(min(self._kept_bytes, allowed_bytes))
         most_kept = storage.tail(max(kept_bytes, int(min(most_bytes, allowed_bytes))))
-        # The log may take more than `allowed_bytes` only if that gives a follower all that it needs.
+        # Exceed `allowed_bytes` only if the log then has all entries that a follower needs.
         free_bytes = self._headroom.disk_share + self._log_bytes() + storage.snapshot_bytes - snapshot_bytes
         fitting = storage.tail(int(min(most_bytes, self._headroom.log_capacity(free_bytes, storage.held_bytes))))
         needed = self._needed_from()

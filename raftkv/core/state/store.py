@@ -63,7 +63,7 @@ _FIRST_LEASE: Final = 1 << 62
 """The ids of the leases that the state machine grants are above this. All members must use the same number."""
 
 _SCANS_PER_REMOVAL: Final = 10
-"""Removing one deadline by its id takes at least as long as a pass over this many deadlines."""
+"""Removing one deadline by its id takes at least as long as scanning this many deadlines."""
 
 _RECORD_BYTES: Final = len(SCHEDULE_RECORD)
 
@@ -89,7 +89,7 @@ class Found(NamedTuple):
     """The size of all values in bytes."""
 
     def first(self, max_bytes: int) -> Found:
-        """Leave out the last records if they would exceed this size, but never all that exist."""
+        """Return the first records whose values fit into `max_bytes`, but at least one that exists."""
         size = 0
         for position, record in enumerate(self.records):
             length = len(record) - VALUE_AT if record else 0
@@ -195,7 +195,7 @@ class Store:
         return admit(self, puts, 0)
 
     def fits_result(self, key: bytes, value_bytes: int) -> bool:
-        """Like `fits`, for a job's kept result. This never raises an error."""
+        """Like `fits`, for a job's kept result. Returns False instead of raising if it exceeds a quota."""
         return result_fits(self, key, value_bytes)
 
     def require_space(self, puts: list[tuple[bytes, int]], reserve: int = 0) -> None:
@@ -281,7 +281,7 @@ class Store:
         self.delays = DeadlineIndex()
         for part in records.parts:
             if leases or count_index_bytes(part.values()) or IN_QUEUES in b"".join(part):
-                # Not `self.pause`: the algorithm takes no input while a snapshot is being installed.
+                # Do not use `self.pause`: the Raft algorithm takes no input while a snapshot is being installed.
                 for some in in_pieces(list(part), let_others_run):
                     for key in some:
                         self._update_indexes(key, None, record := part[key])
@@ -493,8 +493,9 @@ class Store:
         self._update_indexes(key, old, record)
 
     def _detach(self, key: bytes, old: bytes) -> bytes:
-        """Detach a key that is being overwritten from its lease or deadline. Returns the object that the store has for
-        the key: a copy in an index would take memory that is not counted."""
+        """Detach a key that is being overwritten from its lease or deadline. Returns the store's own bytes object for
+        the key, since a copy in an index would take memory that is not counted.
+        """
         lease = lease_of(old)
         if lease and lease not in self.leases:
             return self.leases.deadlines.remove(lease) or key
@@ -546,10 +547,10 @@ class Store:
     ) -> list[bytes]:
         """Delete these keys, which must all exist, and return their records.
 
-        `is_range` says that they are all keys of a range, as `index.keys` has just returned them. `by_quota` says that
-        they are evicted, and already subtracted from their quotas. With `emptied`, the keys must be sorted, and those
-        of queues are deleted faster. It is the start and the end of a range that this call leaves without keys, and
-        into which the operation writes nothing. That range may be empty.
+        `is_range` says that the keys are a whole range, which `index.keys` has just returned. `by_quota` says that they
+        are evicted, and already subtracted from their quotas. `emptied` enables a faster path for the keys of queues,
+        and requires sorted keys. It is the start and the end of a range in which no key remains after this call, and
+        into which the operation writes nothing. The start may equal the end.
         """
         deleted: list[bytes] = []
         leases = self.leases
@@ -641,8 +642,9 @@ class Store:
             self.reap(key)
 
     def make_lease(self, id: int) -> None:
-        """If the id is that of a deadline, make a lease of it with the same time left, since a client uses it as one.
-        The key's record stays as it is."""
+        """If the id belongs to a deadline, convert it to a lease with the same remaining time, because a client is
+        using it as a lease. The key's record stays as it is.
+        """
         leases = self.leases
         if id not in leases and (key := leases.deadlines.key_of(id)) is not None and (record := self.find(key)):
             ttl = ttl_of(record)

@@ -303,7 +303,9 @@ class Listener:
 
 
 def _queue_limit(limits: SmallNodeLimits, free_memory: Callable[[], float]) -> int:
-    """A third of the free memory: arriving and complete requests may each fill a queue, and others are admitted."""
+    """Return the limit of a queue, which is a third of the free memory. Arriving requests and complete requests may
+    each fill one queue, and the last third is for admitted requests.
+    """
     return int(min(max(free_memory() / 3, limits.min_queue_bytes), limits.max_queue_bytes))
 
 

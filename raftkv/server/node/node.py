@@ -206,7 +206,8 @@ class NodeRuntime:
             own_profile(config),
             lambda: self.listener.pending_handshakes(),
             lambda: self._sizer.limits.fitted,
-            # Free memory counts only with the default limit: one that the operator has set may rely on swap space.
+            # Consider free memory only with the default limit. An operator who sets a limit may be relying on swap
+            # space.
             lambda: headroom.free_memory if limits.default_state_bytes else math.inf,
             self._trust,
         )

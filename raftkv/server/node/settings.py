@@ -41,7 +41,7 @@ _WATCH_BYTES: Final = 600
 _STREAM_BYTES: Final = 4 << 10
 """The memory of an idle stream of etcd's API."""
 _TICKS_FOR_REPORTS: Final = 5
-"""For at most this many ticks, a new cluster serves no request until all founders have reported their versions."""
+"""A new cluster delays requests until all founders have reported their versions, but for at most this many ticks."""
 
 
 def full_settings(config: NodeConfig, cluster_id: bytes) -> TermSettings:
@@ -97,7 +97,8 @@ class SettingsProposer:
         if version > max(machine.cluster_version, OLDEST_PEER_VERSION):
             self._submit(encode_version(version), lambda: self._common_version(peer_versions(), is_new) >= version)
         if saw_founding and not version and machine.history_limits == (0, 0) and self._ticks_for_reports:
-            # Requests wait for the history's limits, so the first clients will not take the cluster for an older one.
+            # Requests wait for the history's limits, so delaying them keeps the first clients from assuming an older
+            # cluster version.
             self._ticks_for_reports -= 1
             return
         history_limits = self._settings.max_history_changes, limits.history

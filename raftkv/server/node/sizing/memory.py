@@ -22,7 +22,7 @@ stacks that glibc caches, and other pages that are mapped but not used."""
 _STACK_IF_UNLIMITED: Final = 2 * MIB
 """The size that glibc gives a thread's stack if `ulimit -s` is unlimited."""
 LARGEST_STACK: Final = 8 * MIB
-"""The usual `ulimit -s`. A much smaller one leaves too little room for deeply nested data."""
+"""The usual `ulimit -s`. A much smaller stack would overflow on deeply nested data."""
 _SMALLEST_CONTAINER: Final = 256 * MIB
 
 

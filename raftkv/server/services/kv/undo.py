@@ -130,7 +130,8 @@ def old_key(key: bytes, record: bytes, leases: Mapping[int, LeaseRecord], clock:
         ttl = lease.ttl
         left_ms = lease.renewed_ms + 1000 * lease.ttl - time_ms
     else:
-        mark = found.value if is_started_hold(key, found.value) else b""  # an export needs it with the job
+        # an export needs the started mark together with its job
+        mark = found.value if is_started_hold(key, found.value) else b""
         return wire.OldKey(key=key, value=mark, state=wire.OldKey.LEASED)
     if left_ms <= 0:
         return wire.OldKey(key=key, state=wire.OldKey.EXPIRED)
