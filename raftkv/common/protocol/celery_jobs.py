@@ -52,8 +52,9 @@ def chord_counter_of(key: bytes) -> bytes:
 
 
 def is_control_queue(name: bytes) -> bool:
-    """Whether the queue holds replies to `celery inspect`, or events. It is normal for their reader to leave, and for
-    them to expire."""
+    """Whether the queue holds Celery's events, or replies to `celery inspect`. Such a queue often loses its consumer,
+    and its messages often expire.
+    """
     return name.endswith(b".pidbox") or _QUEUES + b"celeryev." in name
 
 

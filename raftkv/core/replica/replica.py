@@ -550,9 +550,9 @@ class Replica:
     def read_without_lock(
         self, keys: Sequence[bytes], clock: Callable[[], float], confirmed_in: int = 0
     ) -> Found | None:
-        """Read keys at the leader. Returns None if this is not possible now: then send a `Query` instead. It needs a
-        valid lease, or else the term `confirmed_in`. In that case, the result may be used only once a quorum has
-        confirmed this term for the read. Safe from any thread.
+        """Read keys at the leader. This needs a valid lease, or a term in `confirmed_in`. With `confirmed_in`, the
+        caller may use the result only after a quorum has confirmed that term for this read. Returns None if the read is
+        not possible now, in which case the caller must send a `Query`. Safe from any thread.
 
         Each key is read by itself, not all of them atomically. As with `StateMachine.find_each`, the last keys are
         missing if all values together would exceed MAX_READ_BYTES.

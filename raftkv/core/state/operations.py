@@ -104,7 +104,7 @@ _DURATIONS: Final = {code: OPERATIONS[code].layout.names("seconds") for code in 
 
 
 def execute_batch(store: Store, codes: bytes, operations: list[Fields]) -> list[Result]:
-    store.activity.job_outcomes.changes.clear()  # expiry and plain SETs finish no job
+    store.activity.job_outcomes.changes.clear()  # discard earlier changes: expiry and plain SETs never finish a job
     if len(operations) > _FEW_DELETES and not codes.strip(_DELETES):
         keys = [operation[1] for operation in operations]
         if not (IN_QUEUES in b"".join(keys) or store.jobs.abandoned or store.jobs.orphans):
@@ -173,8 +173,9 @@ def _guard(store: Store, code: int, key: bytes, arguments: Any) -> None:
 
 
 def _check_alarms(store: Store, code: int) -> None:
-    """Raise RpcError if an alarm forbids the operation. The rules are those for the requests of etcd's API, which
-    clients of 1.0.0 send in place of these operations."""
+    """Raise RpcError if an alarm forbids the operation. The rules are those for the requests of etcd's API, which 1.0.0
+    clients send in place of these operations.
+    """
     alarms = {kind for _, kind in store.alarms}
     if _CORRUPT in alarms:
         raise errors.CORRUPT.new()

@@ -44,7 +44,8 @@ class DueTimes:
             self.next_after(now)
         except WrongValue:
             raise
-        except (CronSimError, ValueError, TypeError, AssertionError) as error:  # odd combinations raise the last three
+        # cronsim raises the last three for some invalid expressions
+        except (CronSimError, ValueError, TypeError, AssertionError) as error:
             raise refusal(expression, str(error) if isinstance(error, CronSimError) else None) from None
 
     def next_after(self, time: float) -> int:

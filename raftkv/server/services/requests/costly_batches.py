@@ -72,7 +72,8 @@ class _Part:
         self._outcomes = outcomes
         self._number = number
         self.turn: Turn | None = None
-        """None after the outcome: the turn refers to this part, and the cycle would keep the batch in memory."""
+        """The part's turn. It is cleared after the outcome, since the reference cycle would keep the batch in memory.
+        """
 
     def start(self, propose: Propose, batch: bytes) -> None:
         if self.is_waiting():
