@@ -5,15 +5,21 @@ keeps only one wave of expensive writes (costs.py) in flight. Safe from any thre
 """
 
 import threading
+import time
 from collections import OrderedDict, deque
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from raftkv.server.services.host import RunInBackground
 
 WAVE_VISITS: Final = 20_000
 """The most keys that the writes in flight may visit together. A write that visits more is a wave of its own."""
+_PAUSE_SHARE: Final = 0.1
+_LONGEST_PAUSE_S: Final = 0.2
+"""After a write that exceeds a wave, the next wave waits for _PAUSE_SHARE of that write's time, but no longer than
+this. A renewal or a lock takes several steps in a row, and each would otherwise wait for another wave."""
 
 
 @dataclass(eq=False, slots=True)
@@ -25,6 +31,7 @@ class Turn:
     start: Callable[[], None]
     """Proposes the write. It must neither wait nor raise, and must cause one call of `Turns.end`."""
     is_started: bool = False
+    started_at: float = 0.0
 
 
 class Turns:
@@ -50,6 +57,17 @@ class Turns:
 
     def end(self, turn: Turn) -> None:
         """Note that a started write has an outcome."""
+        if turn.cost > WAVE_VISITS:
+            pause_s = min(_PAUSE_SHARE * (time.monotonic() - turn.started_at), _LONGEST_PAUSE_S)
+            self._run_in_background(partial(self._release_after, pause_s, turn))
+        else:
+            self._release(turn)
+
+    def _release_after(self, pause_s: float, turn: Turn) -> None:
+        time.sleep(pause_s)
+        self._release(turn)
+
+    def _release(self, turn: Turn) -> None:
         with self._lock:
             self._cost_in_flight -= turn.cost
         self._start_soon()
@@ -68,6 +86,7 @@ class Turns:
 
     def _count(self, turn: Turn) -> None:
         turn.is_started = True
+        turn.started_at = time.monotonic()
         self._cost_in_flight += turn.cost
 
     def _remove(self, turn: Turn) -> None:

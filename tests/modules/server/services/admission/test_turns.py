@@ -153,6 +153,20 @@ def test_streams_take_turns_and_keep_their_order_while_others_pass(member):
     assert member.run() == ["a1", "other", "forwarded", "a2", "a-cheap", "b1", "a3", "a4"]
 
 
+@pytest.mark.parametrize(("write_s", "pause_s"), [(1.0, 0.1), (60.0, 0.2)])
+def test_pause_follows_a_write_that_exceeds_a_wave(member, monkeypatch, write_s, pause_s):
+    clock = SimpleNamespace(monotonic=lambda: 0.0, sleep=lambda seconds: pauses.append((seconds, len(member.proposed))))
+    pauses = []
+    monkeypatch.setattr(turns, "time", clock)
+    monkeypatch.setattr(turns, "WAVE_VISITS", 200)
+    member.call("a", "a1")
+    member.call("a", "a2")
+    clock.monotonic = lambda: write_s
+    member.apply_next()
+    assert pauses == [(pause_s, 0)]
+    assert member.run() == ["a1", "a2"]
+
+
 def test_writes_that_fit_share_a_wave():
     member = Member()
     stream = member.stream()
