@@ -17,7 +17,7 @@ from raftkv.common.protocol.operations import OPERATIONS, Code, Operation, encod
 from raftkv.common.protocol.versions import DEADLINES_VERSION, GROUPS_VERSION
 from raftkv.core.raft.types import EntryKind
 from raftkv.core.state.deadlines.clock import ClockEntry
-from raftkv.core.state.entries import UNCHECKED, can_join_group, group_of, proposal_of
+from raftkv.core.state.entries import UNCHECKED, group_of, operations_in_group, proposal_of
 from raftkv.core.state.term_settings import encode_settings, encode_version
 from tests.modules.core.state import test_quotas
 from tests.modules.core.state.coordination.test_rows import draw_operation
@@ -61,7 +61,7 @@ def random_log(version, limit):
         batch = [each for each in batch if OPERATIONS[each.code].version <= version]
         proposal = proposal_of(encode_operations(batch, 0, 0), UNCHECKED)
         parts = [proposal_of(encode_operations([each], 0, 0), UNCHECKED) for each in batch]
-        if version >= GROUPS_VERSION and len(parts) > 1 and all(map(can_join_group, parts)):
+        if version >= GROUPS_VERSION and len(parts) > 1 and all(map(operations_in_group, parts)):
             proposal = group_of(parts)
         machine.enter(proposal.kind, proposal.payload)
         yield proposal.kind, proposal.payload.hex()

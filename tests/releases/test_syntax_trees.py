@@ -66,7 +66,8 @@ HARMLESS = {
     "core/state/coordination/queues.py: settle_orders 3ad082a2": (
         "deletes a result only from RESULTS_VERSION on, and many orders at once in the same order as one by one"
     ),
-    "core/state/entries.py: _GROUPED 7245e879": "only the leader reads it",
+    "core/state/entries.py: _GROUPED 01b1ea49": "only the leader reads it",
+    "core/state/entries.py: can_join_group 2dc14529": "only the leader's proposals depend on it",
     "core/state/entries.py: decode_writes dd0d9234": "guards are malformed before GUARDS_VERSION, as in the release",
     "core/state/etcd/leases.py: _is_bounded 6c25c14f": "calls has_heartbeat_lease, which was renamed",
     "core/state/etcd/key_values.py: KeyValues.__init__ 1e4fcfb2": "no transaction passes `max_bytes`",

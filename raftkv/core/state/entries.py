@@ -24,18 +24,20 @@ _PART: Final = struct.Struct("<BH")
 _KINDS_OF_PARTS: Final = {int(kind): kind for kind in (EntryKind.BATCH, EntryKind.CHECKED, EntryKind.INCREMENTS)}
 _BATCH: Final = EntryKind.BATCH
 _MAX_PART_BYTES: Final = 2048
-_GROUPED: Final = frozenset(
-    bytes([code])
-    for code in (
-        *(Code.SET, Code.DELETE, Code.SET_IF_ABSENT, Code.COMPARE_AND_SET, Code.INCREMENT, Code.INCREMENT_EXISTING),
-        *(Code.SET_WITH_TTL, Code.SET_IF_ABSENT_WITH_TTL, Code.INCREMENT_WITH_TTL, Code.COUNT_IN_WINDOW, Code.PUT_JOB),
-        *(Code.PUT_JOB_WITH_OPTIONS, Code.TAKE_JOB, Code.TAKE_ANY_JOB, Code.ACK_JOB, Code.LOCK, Code.UNLOCK),
-        *(Code.PUT_ORDERED_JOB, Code.START_JOB, Code.FINISH_JOB, Code.TAKE_JOB_BY_PREFIX),
-    )
+_ACKS: Final = (Code.ACK_JOB, Code.FINISH_JOB)
+_TAKES: Final = (Code.TAKE_JOB, Code.TAKE_ANY_JOB, Code.TAKE_JOB_BY_PREFIX)
+_GROUPED: Final = (
+    *(Code.SET, Code.DELETE, Code.SET_IF_ABSENT, Code.COMPARE_AND_SET, Code.INCREMENT, Code.INCREMENT_EXISTING),
+    *(Code.SET_WITH_TTL, Code.SET_IF_ABSENT_WITH_TTL, Code.INCREMENT_WITH_TTL, Code.COUNT_IN_WINDOW, Code.LOCK),
+    *(Code.UNLOCK, Code.PUT_JOB, Code.PUT_JOB_WITH_OPTIONS, Code.PUT_ORDERED_JOB, Code.START_JOB, *_ACKS, *_TAKES),
 )
 """The frequent operations, which may join a GROUP. Others may depend on their place in the log, as a session's id does.
 Only the leader reads this set: every release that knows groups applies any operation in them, so a change needs no new
 version."""
+_GROUPED_BATCHES: Final = frozenset(
+    [bytes([code]) for code in _GROUPED] + [bytes([ack, take]) for ack in _ACKS for take in _TAKES]
+)
+"""The codes of the batches that may join a GROUP: a single operation, or a worker's acknowledgement and next take."""
 
 Writes = tuple[int, list[Guard] | None, int, int, bytes, list[Fields]]
 """The auth revision, the guards if the batch's format has any, and the result of `decode_fields`."""
@@ -51,13 +53,14 @@ def proposal_of(batch: bytes, auth_revision: int, text: str = "") -> Proposal:
     return Proposal(EntryKind.TEXT, text.encode()) if text else Proposal(EntryKind.BATCH, batch)
 
 
-def can_join_group(proposal: Proposal) -> bool:
-    """Whether it is a small batch of exactly one frequent operation."""
+def operations_in_group(proposal: Proposal) -> int:
+    """Return how many operations the proposal would add to a GROUP, or 0 if it may not join one."""
     kind = proposal.kind
     payload = proposal.payload
     if kind not in _KINDS_OF_PARTS or len(payload) > _MAX_PART_BYTES:
-        return False
-    return codes_of(payload if kind is _BATCH else payload[_REVISION.size :]) in _GROUPED
+        return 0
+    codes = codes_of(payload if kind is _BATCH else payload[_REVISION.size :])
+    return len(codes) if codes in _GROUPED_BATCHES else 0
 
 
 def group_of(parts: list[Proposal]) -> Proposal:

@@ -27,7 +27,7 @@ REPLICA = [
     ),
     Mutant(
         "all writes of a group get the result of the first",
-        (Patch("core/replica/groups.py", "_Callers.respond", "results[position]", "results[0]"),),
+        (Patch("core/replica/groups.py", "_Callers.respond", "start += count", "pass"),),
         seeds=(249, 258, 294),
     ),
     # Snapshots

@@ -1,4 +1,4 @@
-"""The single writes of a round share a log entry, and each caller notices nothing of it."""
+"""The small writes of a round share a log entry, and each caller notices nothing of it."""
 
 import pytest
 
@@ -78,6 +78,36 @@ def test_takes_share_an_entry_unless_the_jobs_are_large(lone, are_large, entries
     acks = [write_of(ops.AckJob(b"q/", n + 1, results[n].value, id)) for n, id in enumerate((b"a", b"b"))]
     assert len(commit(lone, *acks)) == 1
     assert [each.caller.outcome for each in acks] == [Applied([DONE])] * 2
+
+
+def write_all(*operations, session=0):
+    numbered = [Operation(*encode_arguments(each), session and number) for number, each in enumerate(operations, 1)]
+    return Write(proposal_of(encode_operations(numbered, session, min(session, 1)), UNCHECKED), Response())
+
+
+def test_workers_share_an_entry_for_their_acknowledgements_and_takes(lone):
+    puts = [write_all(ops.PutJob(b"q", b"x", 0, id)) for id in (b"a", b"b", b"c", b"d", b"e")]
+    takes = [write_all(ops.TakeJob(b"q", lease, ttl=60)) for lease in (1, 2)]
+    opened = write(Code.OPEN_SESSION)
+    commit(lone, Write(Proposal(EntryKind.SETTINGS, encode_settings(SETTINGS)), Response()), *puts, *takes, opened)
+    first, second, session = (each.caller.outcome.results[0].value for each in (*takes, opened))
+    pair = ops.AckJob(b"q", 1, first, b"a"), ops.TakeJob(b"q", 3, ttl=60)
+    worker, repeated = (write_all(*pair, session=session) for _ in range(2))
+    stale = write_all(ops.AckJob(b"q", 2, second + 1, b"b"), ops.TakeJob(b"q", 4, ttl=60))
+    other = write(Code.SET, b"k")
+    assert len(commit(lone, worker, other, stale, repeated)) == 1
+    pairs = [each.caller.outcome.results for each in (worker, stale, repeated)]
+    found = [(ack.status, decode_job(take.response).id) for ack, take in pairs]
+    assert found == [(Status.DONE, b"c"), (Status.NOT_DONE, b"d"), (Status.DONE, b"c")]
+    assert other.caller.outcome == Applied([DONE])
+    assert lone.replica.machine.jobs.free(b"q") == 1
+
+
+def test_no_caller_gets_the_result_of_another_if_a_batch_is_malformed_as_a_whole(lone):
+    without_history = write_all(ops.AckJob(b"q", 1, 1, b"a"), ops.TakeJob(b"q", 2, ttl=60))
+    writes = [without_history, write(Code.SET, b"k"), write(Code.DELETE, b"none")]
+    assert len(commit(lone, *writes)) == 1
+    assert [type(each.caller.outcome) for each in writes] == [Unknown] * 3
 
 
 def test_no_group_is_proposed_until_all_members_can_apply_one(lone):
