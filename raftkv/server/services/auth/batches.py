@@ -3,6 +3,7 @@
 A batch may have operations of many threads of a client, so one that is not allowed must not make the others fail.
 """
 
+import struct
 from collections.abc import Container, Sequence
 from typing import Final
 
@@ -10,8 +11,10 @@ from google.protobuf.message import DecodeError
 
 from raftkv.common.protocol.field_count import SMALL_REQUEST_BYTES
 from raftkv.common.protocol.guards import Guard
+from raftkv.common.protocol.lock_keys import bounds
 from raftkv.common.protocol.operations import (
     DENIED,
+    OPERATIONS,
     Code,
     Fields,
     Malformed,
@@ -28,6 +31,14 @@ from raftkv.server.services.auth.permissions import ReadKeys, permissions_of_ope
 from raftkv.wire.etcd.rpc_pb2 import LeaseRevokeRequest
 
 _PLAIN_WRITES: Final = bytes([Code.SET, Code.DELETE, Code.SET_WITH_TTL])
+_UNDER_NAME: Final = bytes(
+    (
+        *(Code.LOCK, Code.UNLOCK, Code.LOCK_SHARED, Code.UNLOCK_SHARED, Code.PUT_JOB, Code.PUT_JOB_WITH_OPTIONS),
+        *(Code.PUT_ORDERED_JOB, Code.TAKE_JOB, Code.START_JOB, Code.ACK_JOB, Code.FINISH_JOB, Code.RETURN_JOB),
+    )
+)
+"""The frequent operations that need rights only to keys under `<name>/`, and to their leases."""
+_LAYOUTS: Final = {code: OPERATIONS[code].layout for code in _UNDER_NAME}
 _CODES: Final = {int(code): code for code in Code}
 _EXPLAINED: Final = 100
 """At most this many reasons name the user and the key. Otherwise a small request could cause a huge response."""
@@ -37,8 +48,11 @@ def authorize_batch(caller: Caller, batch: bytes, invalid: Container[int] = ()) 
     """Return a valid batch as it has to enter the log, and position -> reason for the operations that are denied.
     `invalid` has the positions of operations that are refused anyway. Large requests among them are not decoded."""
     session, lowest_pending, codes, fields = decode_fields(batch)
+    # Two quick checks allow the usual batches. The general one creates an object for each key, and is much slower.
     if not codes.strip(_PLAIN_WRITES) and _may_write_all(caller, fields):
-        return batch, {}  # the usual case; the general check creates an object for each key, and is much slower
+        return batch, {}
+    if not codes.strip(_UNDER_NAME) and _may_use_names(caller, fields):
+        return batch, {}
     operations = []
     is_changed = False
     denied: dict[int, str] = {}
@@ -65,6 +79,29 @@ def _may_write_all(caller: Caller, fields: list[Fields]) -> bool:
             if caller.evicts_others(key):
                 return False
             checked = quota
+    return True
+
+
+def _may_use_names(caller: Caller, fields: list[Fields]) -> bool:
+    """Whether the caller may use each operation's lease, and read and write all keys under its name. That is more than
+    the operations need."""
+    rights = caller.rights
+    checked: bytes | None = None
+    for code, name, value, expected, _ in fields:
+        if name != checked:
+            first, end = bounds(name)
+            # A quota that `first` lacks lies under the name, so it evicts only keys that the caller may delete.
+            if not (rights.may_write(first, end) and rights.may_read(first, end)) or caller.evicts_others(first):
+                return False
+            checked = name
+        layout = _LAYOUTS[code]
+        try:
+            arguments = layout.decode(name, value, expected)
+        except struct.error:
+            return False
+        for lease in layout.leases:
+            if not caller.may_write_lease(getattr(arguments, lease)):
+                return False
     return True
 
 
