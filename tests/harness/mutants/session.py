@@ -101,7 +101,7 @@ SESSION = [
     ),
     _mutant(
         "a client gives a lone write that it repeats a new number",
-        *("ClientSession.adopt_exchange", "call.sequence = lone.sequence", "call.sequence = 0"),
+        *("ClientSession.adopt_exchange", "call.sequence = sequence", "call.sequence = 0"),
     ),
     _mutant(
         "a client reports a lone write without a response as not applied",

@@ -367,7 +367,7 @@ async def ack_and_take(
     outcomes: list[Any] = [None] * len(finished)
     if new or len(finished) > 1:  # else there is nothing to send together
         calls = [ticket.ack_call() for ticket in finished] + [ticket.take_call() for ticket, _ in new]
-        outcomes = await store.finish_all(calls)
+        outcomes = await (store.finish_pair(*calls) if len(calls) == 2 else store.finish_all(calls))
     for (ticket, report_loss), outcome in zip(new, outcomes[len(finished) :], strict=True):
         await ticket.hold_or_close(outcome, report_loss)
     errors: list[Error | None] = []

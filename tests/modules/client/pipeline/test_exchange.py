@@ -12,9 +12,11 @@ import pytest
 
 import raftkv.client
 import raftkv.common.rpc
-from raftkv import AsyncClient, Client, NotApplied, OutcomeUnknown
+from raftkv import AsyncClient, Client, NotApplied, NotHeld, OutcomeUnknown
 from raftkv.client.pipeline.calls import PendingCall
 from raftkv.client.pipeline.session import ClientSession
+from raftkv.client.runtime.tasks import run_blocking
+from raftkv.common.protocol.operations import Code
 from raftkv.common.protocol.versions import STATE_VERSION
 from raftkv.common.rpc import frames
 from raftkv.contrib.common import SharedClient
@@ -145,7 +147,15 @@ def test_everyday_calls_take_exchanges(own, patient):
         with own.queue("jobs").take(timeout) as taken:
             assert taken.value == "mail"
 
+    def backlog():
+        queue, stop, values = own.queue("backlog"), threading.Event(), []
+        for number in range(3):
+            queue.put(number)
+        queue.work(lambda job: values.append(job.value) or (job.value == 2 and stop.set()), stop=stop)
+        assert values == [0, 1, 2]
+
     assert takes_only_exchanges(keys)
+    assert takes_only_exchanges(backlog)
     assert takes_only_exchanges(lambda: job(None))
     assert takes_only_exchanges(lambda: job(LONG))
 
@@ -314,6 +324,54 @@ def test_write_without_a_response_times_out_in_doubt(cluster, scripted):
         scripted.set("key", "1")
 
 
+def increment_twice(client):
+    """Add 1 and then 10 in one request, as a worker sends its acknowledgement and its take. Returns both outcomes."""
+    store = client._store
+    calls = [store.new_call(Code.INCREMENT, b"count", amount) for amount in (b"1", b"10")]
+    return run_blocking(store.finish_pair(*calls))
+
+
+@plain_only
+@pytest.mark.parametrize("change", [lambda data: FOREIGN + data, lambda data: b""], ids=["foreign first", "closed"])
+def test_two_writes_are_applied_once_whatever_arrives(own, patient, change):
+    alter_first_data(own, change)
+    with leaving_the_exchange():
+        assert (increment_twice(own), own.incr("count")) == ([1, 11], 12)
+
+
+@pytest.mark.parametrize("step", [lose_reply, lose_request, doubtful])
+def test_two_writes_are_repeated_with_their_numbers(cluster, scripted, step):
+    store = scripted._store
+    calls = [store.new_call(Code.COMPARE_AND_SET, b"key", new, old) for old, new in ((b"0", b"1"), (b"1", b"2"))]
+    cluster.next_calls(step)
+    with leaving_the_exchange():
+        assert run_blocking(store.finish_pair(*calls)) == [True, True]
+    assert [write.sequence for write in cluster.arrived[-1].batch.operations] == [2, 3]
+
+
+@pytest.mark.parametrize("refused", [0, 1])
+def test_refusal_of_one_of_two_writes_spares_the_other(own, patient, refused):
+    keys = [b"count", b"count"]
+    keys[refused] = b"k" * 2000
+    with leaving_the_exchange():
+        outcomes = run_blocking(own._store.finish_pair(*(own._store.new_call(Code.INCREMENT, k, b"1") for k in keys)))
+    assert isinstance(outcomes.pop(refused), NotApplied)
+    assert outcomes == [1]
+
+
+def test_void_write_is_not_sent_with_another(own, patient):
+    store = own._store
+    void = store.new_call(Code.INCREMENT, b"count", b"10", is_void=lambda: True)
+    first, second = run_blocking(store.finish_pair(void, store.new_call(Code.INCREMENT, b"count", b"1")))
+    assert (type(first), second) == (NotHeld, 1)
+
+
+def test_two_writes_without_a_response_time_out_in_doubt(cluster, scripted):
+    cluster.next_calls(hang)
+    with leaving_the_exchange(), timeout_of(scripted, 0.5):
+        assert [*map(type, increment_twice(scripted))] == [OutcomeUnknown] * 2
+
+
 @plain_only
 def test_second_caller_does_not_wait_for_the_first_and_writes_after_it(own):
     results = []
@@ -375,6 +433,16 @@ def test_interrupt_at_any_line_uses_no_number_twice(own, patient):
         with suppress(Interrupted), block:
             own.incr("count")
         assert (count := own.incr("count", 10)) in (10, 11)
+        assert int(own.get("count")) == count
+
+
+@slow_test
+def test_interrupt_at_any_line_of_two_writes_uses_no_number_twice(own, patient):
+    for block in at_each_line(own, interrupt):
+        own.set("count", "0")
+        with suppress(Interrupted), block:
+            increment_twice(own)
+        assert (count := own.incr("count", 100)) in (100, 101, 110, 111)
         assert int(own.get("count")) == count
 
 
