@@ -6,17 +6,19 @@ This program also runs with the package of an earlier release, so it may use onl
 import json
 import os
 import sys
+import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
+from functools import partial
 from multiprocessing.connection import Connection, Listener
 from typing import Final
 
 import grpc
 
 from benchmarks.python_calls import counter
-from raftkv import Client
+from raftkv import Client, Queue
 from raftkv.testing import Node, RaftCluster
 from raftkv.wire.etcd.rpc_pb2 import PutRequest
 
@@ -31,6 +33,18 @@ type Calls = dict[str, dict[str, float]]
 """Process -> function -> calls."""
 
 
+def _work_off(queue: Queue[str], count: int) -> None:
+    """Let a worker do so many jobs of a backlog."""
+    numbers = iter(range(1, count + 1))
+    stop = threading.Event()
+    queue.work(lambda _: next(numbers) == count and stop.set(), stop=stop)
+
+
+def _lock(client: Client, name: str) -> None:
+    with client.lock(name):
+        pass
+
+
 def _of_library(client: Client) -> dict[str, Operation]:
     jobs = client.queue("jobs")
     client.set("hot", "x")
@@ -38,6 +52,7 @@ def _of_library(client: Client) -> dict[str, Operation]:
         "get": lambda _: client.get("hot"),
         "set": lambda key: client.set(key, "x"),
         "set with ttl": lambda key: client.set(key, "x", ttl=600),
+        "lock and unlock": partial(_lock, client),
         "put a job": lambda _: jobs.put("x"),
         "take and acknowledge a job": lambda _: (job := jobs.take()) and job.ack(),
     }
@@ -75,21 +90,29 @@ def _measure(stack: ExitStack, is_secured: bool, times: int) -> dict[str, Calls]
         with cluster.client(_TIMEOUT_S) as root:
             root.set_quota("key/", "1 GiB")
     counter.start()
-    of_library = _of_library(cluster.client(_TIMEOUT_S, "shop" if is_secured else "root"))
+    client = cluster.client(_TIMEOUT_S, "shop" if is_secured else "root")
     of_etcd = {} if is_secured else {"etcd's put at the leader": nodes[0], "etcd's put at a follower": nodes[1]}
-    operations = of_library | {row: _etcd_put(stack, node) for row, node in of_etcd.items()}
+    operations = _of_library(client) | {row: _etcd_put(stack, node) for row, node in of_etcd.items()}
     for operation in operations.values():
         operation("key/first")
     idle, idle_s = _during(reports, lambda _: time.sleep(times * _IDLE_S_PER_OPERATION), [""])
-    rows = {}
-    for row, operation in operations.items():
-        found, seconds = _during(reports, operation, [f"key/{row}/{number}" for number in range(times)])
-        if row in of_etcd:
-            found[-1].clear()  # that client is not raftkv's
-        rows[row] = {
+
+    def calls_for_one(operation: Operation, keys: list[str]) -> Calls:
+        found, seconds = _during(reports, operation, keys)
+        return {
             process: {name: max(count - rest[name] * seconds / idle_s, 0) / times for name, count in calls.items()}
             for process, calls, rest in zip(PROCESSES, found, idle, strict=True)
         }
+
+    rows = {}
+    for row, operation in operations.items():
+        rows[row] = calls_for_one(operation, [f"key/{row}/{number}" for number in range(times)])
+        if row in of_etcd:
+            rows[row]["client"].clear()  # that client is not raftkv's
+    backlog = client.queue("backlog")
+    for _ in range(times):
+        backlog.put("x")
+    rows["a worker's job"] = calls_for_one(lambda _: _work_off(backlog, times), [""])
     return rows
 
 

@@ -40,7 +40,7 @@ def test_each_operation_is_counted_here_and_in_the_last_release(tmp_path):
     done = run("--times", "5", "--tolerance", "inf")
     assert done.returncode == 0, done.stderr
     rows = dict(re.findall(r"(?m)^\| (.+?) \| (\d.*) \|$", done.stdout))
-    assert len(rows) == 12
+    assert len(rows) == 16
     for row in "set, open", "set, secured":
         assert "0" not in rows[row].split(" | "), done.stdout
 
