@@ -29,8 +29,8 @@ GROUPS = {
         core/raft/tracker/confirmation core/raft/tracker/delivery core/raft/tracker/disk_speed core/raft/tracker/lease
         core/raft/tracker/new_connections core/raft/tracker/own_delays core/raft/tracker/progress
         core/raft/tracker/quorum core/raft/tracker/quorum_first core/raft/tracker/timeout core/raft/types
-        core/replica/commit_times core/replica/confirmation_tracker core/replica/inputs core/replica/intake
-        core/replica/replica core/replica/snapshots
+        core/replica/commit_times core/replica/confirmation_tracker core/replica/groups core/replica/inputs
+        core/replica/intake core/replica/replica core/replica/snapshots
         core/storage/commit_mark core/storage/durations core/storage/entry_cache core/storage/interface
         core/storage/log_index core/storage/segment_format core/storage/segmented_log core/storage/storage
         server/peers/confirmer server/peers/membership server/peers/registry server/peers/snapshot/protocol
@@ -45,10 +45,17 @@ GROUPS = {
         core/state/key_index core/state/machine core/state/operations core/state/quotas/admission
         core/state/quotas/eviction_order core/state/quotas/quota core/state/quotas/table core/state/record
         core/state/sessions core/state/store core/state/term_settings
+        common/protocol/guards common/protocol/lock_keys common/protocol/queue_keys core/state/auth/lease_rights
+        core/state/auth/rights core/state/coordination/guards core/state/coordination/holders
+        core/state/coordination/job_index core/state/coordination/job_order core/state/coordination/job_outcomes
+        core/state/coordination/job_times core/state/coordination/locks core/state/coordination/queue_limits
+        core/state/coordination/queue_table core/state/coordination/queues core/state/coordination/results
+        core/state/coordination/started_jobs core/state/coordination/ticket_index core/state/etcd/leases
+        core/state/revision_times
     """,
     "raftkv._server": """
         server/api/etcd/decoding server/api/etcd/methods server/api/state_gate server/services/admission/limits
-        server/services/kv/range_reads server/services/kv/service server/services/methods
+        server/services/auth/batches server/services/kv/range_reads server/services/kv/service server/services/methods
         server/services/requests/proposer
     """,
     "raftkv._node": """

@@ -2,6 +2,7 @@
 through the log (services/leases/lessor.py)."""
 
 import struct
+from builtins import object  # noqa: UP029, since mypyc looks this name up only in the module
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
