@@ -46,7 +46,7 @@ class BulkCall(PendingCall):
         in the client's order."""
         start = self._next_position()
         order = self.order - len(self.writes) + start
-        parts = []
+        parts: list[PendingCall] = []
         for code, key, value, expected in self.writes[start : start + max_count]:
             part = PendingCall(code, key, value, expected, self.deadline)
             max_bytes -= part.size
