@@ -1,6 +1,6 @@
 """Encodes the replies of the RPC ServeClientStream, and lists of keys."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import batched
 from typing import Final
 
@@ -14,6 +14,9 @@ from raftkv.wire import raft_pb2 as wire
 _RESULTS: Final = wire.ClientReply.RESULTS_FIELD_NUMBER << 3 | 2
 _RESPONSE: Final = wire.OperationResult.RESPONSE_FIELD_NUMBER << 3 | 2
 _KEYS_PER_PIECE: Final = 2000
+_UNMEASURED_BYTES: Final = 4 << 20
+"""A range up to this size is not measured before it is encoded. That halves its time, but doubles its memory for a
+moment."""
 LARGE: Final = b"\0"
 """Stands for a `LargeResponse` in a reply. No message is encoded like this."""
 _MAX_RESPONSES_BYTES: Final = MAX_MESSAGE_BYTES - (64 << 20)
@@ -53,14 +56,36 @@ def with_responses(large: list[LargeResponse], reply: wire.ClientReply) -> Itera
     for result in reply.results:
         if result.response == LARGE:
             response, result.response = next(responses), b""
-            size = response.encoded_size()
-            head = result.SerializeToString() + field_head(_RESPONSE, size)
-            yield field_head(_RESULTS, len(head) + size) + head
+            yield _result_head(result, response.encoded_size())
             yield from response.pieces()
         else:
             yield field_head(_RESULTS, result.ByteSize()) + result.SerializeToString()
     del reply.results[:]
     yield reply.SerializeToString()
+
+
+def with_range(response: LargeResponse, reply: wire.ClientReply) -> Iterator[bytes]:
+    """Encode a reply whose only result lacks this RangeResponse."""
+    pieces: Iterable[bytes]
+    if response.size <= _UNMEASURED_BYTES:
+        pieces = []
+        for piece in response.pieces():
+            pieces.append(piece)
+            if len(pieces) > 3:  # a page has a header, one piece and an end, and needs no pause
+                let_others_run()
+        size = sum(map(len, pieces))
+    else:
+        size = measure(response)
+        pieces = response.pieces()
+    head = _result_head(reply.results.pop(), size)
+    yield reply.SerializeToString() + head
+    yield from pieces
+
+
+def _result_head(result: wire.OperationResult, response_bytes: int) -> bytes:
+    """Encode a result of a reply, up to the contents of its `response`."""
+    head = result.SerializeToString() + field_head(_RESPONSE, response_bytes)
+    return field_head(_RESULTS, len(head) + response_bytes) + head
 
 
 def reply_with_results(

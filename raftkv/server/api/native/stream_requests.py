@@ -31,19 +31,17 @@ from raftkv.common.rpc.call import Call, at_end
 from raftkv.common.rpc.errors import RpcError
 from raftkv.core.replica.inputs import FollowerWaits, NotLeader, Unknown
 from raftkv.core.state.etcd.responses import LargeResponse
-from raftkv.core.state.pauses import join_slowly
 from raftkv.core.state.record import value_of
 from raftkv.core.state.store import Found
 from raftkv.server.api.authenticator import refusal_of
 from raftkv.server.api.native.client_stream import ClientStream, Encode
 from raftkv.server.api.native.context import ClientContext
 from raftkv.server.api.native.replies import (
-    LARGE,
     encode_with_keys,
-    measure,
     reply_with_results,
     reply_with_values,
     take_large,
+    with_range,
     with_responses,
 )
 from raftkv.server.api.native.stream_meter import BATCH, GET, StreamMeter
@@ -102,10 +100,6 @@ CALLS: Final[Mapping[str, tuple[type[Message], Callable[[Server], Method]]]] = {
     "RenewLeases": (wire.RenewLeasesRequest, lambda server: server.leases.renew_many),
 }
 """What `ClientRequest.call` can name -> (type of the request, the server's method)."""
-_UNMEASURED_BYTES: Final = 4 << 20
-"""A range up to this size is copied into its reply. Larger ranges are measured first, which avoids the copies but takes
-as long as encoding them.
-"""
 _KINDS: Final = {name: kind_of_method(name) for name in (*CALLS, "Wait")}
 _CHANGES: Final = ("LeaseKeepAlive", "RenewLeases", "Wait")
 """The calls that change something. Their responses are short, and are sent even if the memory for responses is full: a
@@ -365,13 +359,8 @@ class StreamRequests:
             self._respond(wire.ClientReply(id=request.id, results=[result], details=text), reserved)
 
     def _respond_large(self, id: int, response: LargeResponse) -> None:
-        if response.size <= _UNMEASURED_BYTES:
-            result = wire.OperationResult(response=join_slowly(response.pieces()))
-            self._respond(wire.ClientReply(id=id, results=[result]), response.size)
-            return
-        measure(response)
-        reply = wire.ClientReply(id=id, results=[wire.OperationResult(response=LARGE)])
-        self._respond(reply, response.size, partial(with_responses, [response]))
+        reply = wire.ClientReply(id=id, results=[wire.OperationResult()])
+        self._respond(reply, response.size, partial(with_range, response))
 
     # ---- responses ---------------------------------------------------------------------------------------------------
 
