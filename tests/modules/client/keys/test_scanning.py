@@ -11,6 +11,7 @@ from raftkv.client.internal import call_leader, run_on_store
 from raftkv.client.keys.entries import range_request
 from raftkv.client.store import RemoteStore
 from raftkv.wire.etcd.rpc_pb2 import CompactionRequest
+from tests.support.etcd_calls import Calls
 
 
 @pytest.fixture
@@ -57,6 +58,24 @@ def test_range_with_max_bytes_ends_early_and_says_that_it_has_more(client, prefi
     assert page.more
     request.key = f"{prefix}2999".encode()
     assert not run_on_store(client, RemoteStore.range, request).more
+
+
+def test_max_bytes_ends_a_range_of_etcds_api_too(addresses, prefix):
+    request = {"key": prefix.encode(), "range_end": prefix[:-1].encode() + b"0", "max_bytes": 1}
+    with Calls(addresses[0]) as etcd:
+        page = etcd.KV.Range(**request)
+        parts = [each.range_response for each in etcd.KV.RangeStream(**request)]
+    assert 0 < len(page.kvs) == sum(len(part.kvs) for part in parts) < 3000
+    assert (page.more, parts[-1].more) == (True, True)
+
+
+@pytest.mark.parametrize("count", [3, 6])
+def test_range_of_several_megabytes_arrives_whole(client, count):
+    prefix = f"{uuid4().hex}/"
+    items = [(f"{prefix}{number}".encode(), bytes([number]) * 1_000_000) for number in range(count)]
+    client.set_many(items)
+    assert [(entry.key, entry.value) for entry in client.range(prefix=prefix)] == items
+    client.delete_prefix(prefix)
 
 
 def test_scan_never_continues_at_another_revision(client, prefix):

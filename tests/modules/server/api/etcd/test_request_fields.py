@@ -137,7 +137,7 @@ CASES["Txn"] += [
 WITH_TESTS_OF_THEIR_OWN = {
     *("RangeStream serializable", "LeaseGrant process", "LeaseTimeToLive process", "Txn reserve"),
     *("UserChangePassword strict", "LeaseTimeToLive IDs", "LeaseLeases may_omit_deadlines"),
-    *("AuthEnable strict", "AuthDisable strict"),
+    *("AuthEnable strict", "AuthDisable strict", "Range max_bytes", "RangeStream max_bytes"),
     *("Range serializable", "MemberList linearizable", "Downgrade action", "Downgrade version"),
     *("Watch create_request.fragment", "Watch create_request.progress_notify", "Watch progress_request"),
 }
