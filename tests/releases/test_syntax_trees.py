@@ -98,7 +98,7 @@ HARMLESS = {
     ),
     "core/state/store.py: Store.__init__ 60510c99": "only for statistics",
     "core/state/store.py: Store._index_if_delay 74db782e": "only the leader's proposals depend on `delays`",
-    "core/state/store.py: Store.delete_all c652acf4": (
+    "core/state/store.py: Store.delete_all 0dca4685": (
         "updates the same indexes in bulk, and skips only the orphans whose keys the same range deletes"
     ),
     "core/state/store.py: Store.restore_keys 82dfee07": "limits count only from LIMITS_VERSION on",

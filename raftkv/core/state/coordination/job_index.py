@@ -444,7 +444,7 @@ class JobIndex:
                 affected[id] = None
             else:
                 affected.pop(id, None)
-        if not order:
+        if order is not None and not len(order):
             queue.order = None
         for id in affected:
             self._update_job(name, queue, id, True)
