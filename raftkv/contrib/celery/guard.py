@@ -79,7 +79,7 @@ def _guarded(base: Any) -> type:
             reports the task's start, for example while it unpickles the task."""
             self.message.channel.note_begun(self.message.delivery_tag)
             outcome = super().on_failure(*arguments, **options)
-            # else a cold shutdown has cancelled it, and its job is set aside when the worker exits
+            # If a cold shutdown has cancelled the task, its job is set aside when the worker exits.
             if not self._already_cancelled:
                 _note_end(self, has_result=options.get("return_ok", False))
             return outcome

@@ -19,7 +19,7 @@ def options_of_broker(connection: Any) -> dict[str, Any]:
     method = str(connection.login_method or "").upper()
     if method not in (*_WITH_PASSWORD, "EXTERNAL"):
         raise ValueError("remove broker_login_method: a client of raftkv logs in with a password or a certificate")
-    # kombu 5.6.0, which Celery 5.6 allows, lacks this attribute
+    # kombu 5.6.0, which Celery 5.6 allows, lacks this attribute.
     provider = getattr(connection, "credential_provider", None)
     login = {"user": connection.userid, "password": connection.password, "credential_provider": provider}
     return _options(connection.transport_options, connection.ssl or method == "EXTERNAL", login)

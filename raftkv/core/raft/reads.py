@@ -52,7 +52,7 @@ def publish_read_quorum(member: Member, leader: Leader) -> None:
     }
     needed = quorum_size(voters) - (1 if member.id in voters else 0)
     known = member.read_quorum
-    # keep the old object if nothing has changed, since a new one cancels the open request
+    # Keep the old object if nothing has changed, since a new one cancels the open request.
     if known is None or known.voters != trusted or known.needed != needed:
         member.read_quorum = ReadQuorum(member.current_term, trusted, needed)
 

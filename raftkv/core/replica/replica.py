@@ -419,7 +419,7 @@ class Replica:
     def _send_all(self, messages: Sequence[Message]) -> None:
         for message in messages:
             if self.intake.throttled and isinstance(message, AppendEntriesReply):
-                # otherwise the leader assumes that its entries were lost (raft/stalls.py)
+                # Report the throttling, or the leader would assume that its entries were lost (raft/stalls.py).
                 message = replace(message, is_busy=True)
             self.send(message)
 

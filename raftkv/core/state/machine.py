@@ -396,7 +396,7 @@ class StateMachine(Store):
 
     def _execute(self, codes: bytes, operations: list[Fields], is_checked: bool = False) -> list[Result]:
         if not self.has_renewals and has_any(codes, GUARDED):
-            # before the first renewals, a snapshot would not record which leases end with their keys
+            # Before the first renewals, a snapshot would not record which leases end with their keys.
             self._renew_leases(b"")
         self._delete_overdue(operations)
         before = self.auth

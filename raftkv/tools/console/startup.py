@@ -199,7 +199,7 @@ def prepare(program: str) -> None:
     if name == "raftkv-etcd":
         require_posix()
     if is_node and hasattr(sys, "set_lazy_imports"):
-        # its libraries must also finish their imports before an upgrade replaces their files
+        # A node's libraries must also finish their imports before an upgrade replaces their files.
         sys.set_lazy_imports("normal")
     if is_node or name in ("raftkv", "client.py", "__main__.py"):
         gc.set_threshold(_WHILE_IMPORTING)  # until `end_imports`; a node that has started sets its own threshold

@@ -82,7 +82,7 @@ def diagnose(client: Client, production: bool = False) -> Report:
 
 def production_report_on(view: ExaminedCluster) -> Report:
     report = report_on(view)
-    # the production checks report this over a longer period
+    # The production checks report refused clients over a longer period.
     general = [each for each in report.findings if each.name != "refused_clients"]
     findings = [
         replace(each, level=WARNING) if each.name == "clock_time" else each  # the checklist demands synchronized clocks

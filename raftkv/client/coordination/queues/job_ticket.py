@@ -56,7 +56,7 @@ class JobSource(Protocol):
 
 
 class Gate(Protocol):
-    """Keeps a worker from taking jobs while another one runs a job alone."""
+    """Keeps a work loop from taking jobs while another loop runs a quarantined job (quarantine.py)."""
 
     def mark_busy(self) -> bool: ...
 
@@ -79,7 +79,7 @@ class JobTicket(Ticket):
     """The cluster has confirmed that `release` has moved the job to the failed jobs."""
     _before_return: Undo | None = None
     _outcome: bytes | None = None
-    """What the acknowledgement keeps of the job (protocol/job_results.py); None: nothing."""
+    """The outcome that the acknowledgement stores (protocol/job_results.py), or None if the queue keeps no results."""
 
     def __init__(self, jobs: JobSource, queue: WaitQueue, through_outages: bool) -> None:
         super().__init__(jobs.renewer, queue, jobs.name, jobs.ttl, JOBS)
@@ -184,7 +184,9 @@ class JobTicket(Ticket):
     # ---- holding -----------------------------------------------------------------------------------------------------
 
     def conditions(self) -> list[rpc.Compare]:
-        """Compare the key's lease too: after a restore, another worker may create the same key at the same revision."""
+        """Return the comparisons that fence a transaction. They include the key's lease: after a restore, another
+        worker may create the same key at the same revision.
+        """
         return [*super().conditions(), rpc.Compare(key=self.key, target=rpc.Compare.LEASE, lease=self.lease.id)]
 
     async def pause_for_space(self, seconds: float) -> bool:
@@ -203,7 +205,7 @@ class JobTicket(Ticket):
         self.hold.handle(Event.PUT_OFF)
 
     def mark_started(self, before_return: Undo | None = None) -> None:
-        """From now on, `close` returns the job and counts the attempt. It first makes the write `before_return`."""
+        """From now on, `close` returns the job and counts the attempt. Before that, it runs `before_return`."""
         self._jobs.selector.note_started(self._name)
         self._before_return = before_return
         self.hold.handle(Event.START)
@@ -211,9 +213,10 @@ class JobTicket(Ticket):
     def mark_finished(self, result: object = None) -> None:
         """From now on, `close` acknowledges the job, unless it is lost already. `result` is the handler's value."""
         has_result = result is not None and self._outcome is not None
-        if has_result:  # the job is finished even if the codec is slow, or is interrupted
+        if has_result:  # a placeholder, so that the job counts as finished even if encoding is slow or interrupted
             self._outcome = NOT_ENCODED
-        # Read the identity first: after a restore, leases are lost before it changes.
+        # Read the cluster's identity before `is_alive`: after a restore, the leases are marked as lost before the
+        # identity changes.
         self.hold.finish(self.store.cluster.search.identity, self.lease.is_alive)
         if has_result:
             self._outcome = outcome_of(self._jobs.codec, result)
@@ -286,7 +289,7 @@ class JobTicket(Ticket):
         self.raise_lost()
 
     async def _was_acknowledged(self) -> bool:
-        """Whether an attempt with an unknown outcome has succeeded: the job is gone, though its lease has lasted."""
+        """Whether an attempt with an unknown outcome has succeeded: the job is gone, but its lease is still alive."""
         request = rpc.RangeRequest(key=self._name + JOBS + self.job.id, keys_only=True)
         if self.is_void() or any(kv.create_revision < self.revision for kv in (await self.store.range(request)).kvs):
             return False
@@ -335,7 +338,7 @@ class JobTicket(Ticket):
             case Command.RETURN_UNTRIED:
                 selector = self._jobs.selector if self.job is _NO_JOB else NamedQueues([self._name])
                 return partial(_return_untried, self.store, self.lease.id, selector)
-            case Command.RETURN_TRIED:  # the revocation does that
+            case Command.RETURN_TRIED:  # revoking the lease returns the job
                 return self._before_return
             case Command.REPEAT_ACK:
                 return partial(_ack_after_close, self.store, self._ack(), self.hold)
@@ -343,8 +346,10 @@ class JobTicket(Ticket):
 
 
 async def _return_untried(store: RemoteStore, lease: int, selector: QueueSelector) -> None:
-    """Return any job of these queues that the lease holds. If the lease simply ended, the job would lose an attempt."""
-    # All at once: `close` has no time for one round trip for each queue.
+    """Return any job of these queues that the lease holds. Merely revoking the lease would use up one of the job's
+    attempts.
+    """
+    # Send them together, since `close` has no time for a round trip for each queue.
     await store.gather(store.apply(*encode_arguments(operation)) for operation in selector.returns(lease))
 
 
@@ -361,9 +366,10 @@ async def ack_and_take(
     store: RemoteStore, finished: Sequence[JobTicket], new: Sequence[tuple[JobTicket, ReportLoss]]
 ) -> list[Error | None]:
     """Acknowledge the `finished` jobs, and take a free job for each `new` ticket, in one request. The store must know
-    its `min_ttl`. Returns for each finished job why it could not be acknowledged, or None.
+    its `min_ttl`. Returns the error or None for each finished job.
 
-    Afterwards each new ticket is either held but not started, or closed. After an exception, the caller closes all."""
+    Afterwards each new ticket is either held but not started, or closed. After an exception, the caller closes all.
+    """
     outcomes: list[Any] = [None] * len(finished)
     if new or len(finished) > 1:  # else there is nothing to send together
         calls = [ticket.ack_call() for ticket in finished] + [ticket.take_call() for ticket, _ in new]

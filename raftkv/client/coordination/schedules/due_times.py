@@ -44,7 +44,7 @@ class DueTimes:
             self.next_after(now)
         except WrongValue:
             raise
-        # cronsim raises the last three for some invalid expressions
+        # cronsim raises the last three of these for some invalid expressions.
         except (CronSimError, ValueError, TypeError, AssertionError) as error:
             raise refusal(expression, str(error) if isinstance(error, CronSimError) else None) from None
 

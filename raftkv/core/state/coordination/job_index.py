@@ -379,7 +379,7 @@ class JobIndex:
                     elif len(run) >= _MIN_RUN and self._remove_from_queue(
                         name, folder, run[:-1], records[at : following - 1]
                     ):
-                        # leave the last key to `update`, which also does the work that is needed once for each queue
+                        # Leave the last key to `update`, which also does the work that is needed once for each queue.
                         at = following - 1
             for position in range(at, following):
                 yield keys[position], records[position]

@@ -117,8 +117,9 @@ def _with_author(operation: Operation, caller: Caller) -> Operation:
 
 
 def denied_by_guards(caller: Caller, batch: bytes, guards: list[Guard]) -> dict[int, str]:
-    """Position -> reason for the operations whose guard has a key that the caller may not read. The result of a guarded
-    write tells whether those keys exist."""
+    """Return position -> reason for each operation whose guard has a key that the caller may not read. The result of a
+    guarded write would reveal whether those keys exist.
+    """
     denied: dict[int, str] = {}
     numbers: list[int] = []
     for first, last, holds in guards:

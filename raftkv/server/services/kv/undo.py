@@ -130,7 +130,7 @@ def old_key(key: bytes, record: bytes, leases: Mapping[int, LeaseRecord], clock:
         ttl = lease.ttl
         left_ms = lease.renewed_ms + 1000 * lease.ttl - time_ms
     else:
-        # an export needs the started mark together with its job
+        # An export needs the started mark together with its job.
         mark = found.value if is_started_hold(key, found.value) else b""
         return wire.OldKey(key=key, value=mark, state=wire.OldKey.LEASED)
     if left_ms <= 0:

@@ -85,7 +85,7 @@ class _Part:
         return self._outcomes.is_waiting()
 
     def respond(self, outcome: Outcome) -> None:
-        # do this first, since a failure must keep the stream's later writes from being applied
+        # Do this first, since a failure must keep the stream's later writes from being applied.
         self._outcomes.add(self._number, outcome)
         turn, self.turn = self.turn, None
         if turn is not None:

@@ -108,7 +108,7 @@ def read_database(file: SnapshotContent, settings: TermSettings, token_key: byte
         state = replace(state, cluster_version=QUOTAS_VERSION, has_renewals=True, quotas=quotas)
     if state.clock.settings:
         state = replace(state, cluster_version=CORRECTIONS_VERSION)
-    # else pauses and ordering keys would be ignored until the leader raises the version
+    # Without this, pauses and ordering keys would be ignored until the leader raises the version.
     if any(CONTROL in key for key in records):
         state = replace(state, cluster_version=ORDER_VERSION, has_renewals=True)
     if any(key.endswith(LIMITS) for key in records):
