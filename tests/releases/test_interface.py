@@ -48,9 +48,9 @@ def find(name):
 def broken_calls(old, function):
     """How a call that the parameters `old` allowed could fail now."""
     new = [each for each in inspect.signature(function).parameters.values() if each.name != "self"]
-    by_name = {each.name: each for each in new}
+    by_name = {"**" if each.kind is Parameter.VAR_KEYWORD else each.name: each for each in new}
     for place, (name, kind, has_default) in enumerate(old):
-        now = by_name.pop(name, None)
+        now = by_name.pop("**" if kind == "VAR_KEYWORD" else name, None)  # no call can depend on the name of **kwargs
         if now is None:
             yield f"{name} is gone"
         elif now.kind.name != kind and (kind, now.kind) != ("KEYWORD_ONLY", Parameter.POSITIONAL_OR_KEYWORD):
