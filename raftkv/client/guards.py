@@ -62,7 +62,7 @@ class HeldTicket(Protocol):
     @property
     def is_acquired(self) -> bool: ...
 
-    def is_void(self) -> bool: ...
+    def is_invalid(self) -> bool: ...
 
 
 class Guard:
@@ -75,12 +75,12 @@ class Guard:
         holds = [encode_hold(ticket.key, ticket.lease.id, ticket.revision) for ticket in tickets]
         self.holds = b"".join(dict.fromkeys(holds))  # the blocks of a reentrant lock share a ticket
 
-    def is_void(self) -> bool:
+    def is_invalid(self) -> bool:
         """Whether the client knows that a ticket is lost. The write must then not be sent: a cluster before version 12
         would apply it, and a cluster that was restored from a backup may still have the ticket's key.
         """
         for ticket in self.tickets:  # noqa: SIM110, since a generator would add two calls to each guarded write
-            if ticket.is_void():
+            if ticket.is_invalid():
                 return True
         return False
 

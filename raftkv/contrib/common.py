@@ -195,11 +195,11 @@ def note_refusal(error: BaseException) -> None:
         LOG.warning("raftkv: the worker waits until its profile is renewed, or its user gets the right: %s", error)
 
 
-def outlast_refusals[T](call: Callable[[], T]) -> T:
+def retry_while_refused[T](call: Callable[[], T]) -> T:
     """Repeat an idempotent call until the cluster is back and accepts it."""
     while True:
         try:
-            return outlast(call)
+            return retry_in_outage(call)
         except Error as error:
             if not is_refusal(error):
                 raise
@@ -207,7 +207,7 @@ def outlast_refusals[T](call: Callable[[], T]) -> T:
         time.sleep(REFUSED_PAUSE_S)
 
 
-def outlast[T](call: Callable[[], T]) -> T:
+def retry_in_outage[T](call: Callable[[], T]) -> T:
     """Repeat an idempotent call until the cluster is back."""
     has_warned = False
     while True:

@@ -246,7 +246,7 @@ def test_block_of_a_lock_refuses_writes_in_a_mixed_cluster_once_its_loss_is_know
 
 @slow_test
 def test_block_that_began_before_the_last_upgrade_is_guarded_by_the_cluster_after_it(release, tmp_path, monkeypatch):
-    monkeypatch.setattr(Guard, "is_void", lambda _: False)
+    monkeypatch.setattr(Guard, "is_invalid", lambda _: False)
     with Cluster(tmp_path / "cluster", 3, SETTINGS, is_forked=True) as cluster:
         start_mixed(cluster, release)
         client, other = cluster.client(60), cluster.client(60)

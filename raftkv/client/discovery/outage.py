@@ -36,7 +36,7 @@ class Outage:
         self._cluster = cluster
         self._is_logged = self._has_logged_restore = False
 
-    async def outlast[T](self, call: Callable[[], Awaitable[T]]) -> T:
+    async def retry[T](self, call: Callable[[], Awaitable[T]]) -> T:
         """Repeat an idempotent call until it succeeds, or fails with an error that is not transient."""
         backoff = Backoff()
         while True:

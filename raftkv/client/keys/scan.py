@@ -64,14 +64,14 @@ def exceeds_memory(error: NotApplied) -> bool:
     return error.code == "RESOURCE_EXHAUSTED" and kind_of(str(error)) is FailureKind.RESPONSE_EXCEEDS_MEMORY
 
 
-async def read_in_pages(read: Read, request: RangeRequest, patience_s: float) -> RangeResponse:
+async def read_in_pages(read: Read, request: RangeRequest, retry_timeout_s: float) -> RangeResponse:
     """Read the current keys of a range in ascending order, page by page, and return them as one response. This is for a
     response that would not fit into the member's memory.
 
     All pages are read at the revision of the first. If that revision is compacted meanwhile, or the cluster is
-    replaced, the read begins again, unless it has taken `patience_s` seconds already. Raises NotApplied.
+    replaced, the read begins again, unless it has taken `retry_timeout_s` seconds already. Raises NotApplied.
     """
-    deadline = monotonic() + patience_s
+    deadline = monotonic() + retry_timeout_s
     while True:
         try:
             return await _read_at_one_revision(read, request)

@@ -243,7 +243,7 @@ def with_holds(when: Condition | Iterable[Condition]) -> tuple[list[Condition], 
     already is left out: it just makes its condition false."""
     conditions = _each("when", when, "compare")
     tickets = [part._as_condition() for part in conditions if hasattr(part, "_as_condition")]
-    return conditions, [ticket for ticket in tickets if not ticket.is_void()]
+    return conditions, [ticket for ticket in tickets if not ticket.is_invalid()]
 
 
 def _puts_of(part: Operation) -> list[Put]:

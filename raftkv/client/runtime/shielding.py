@@ -11,7 +11,7 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
 
-async def outlast_cancellation(wait: Callable[[], Awaitable[object]]) -> None:
+async def wait_despite_cancellation(wait: Callable[[], Awaitable[object]]) -> None:
     """Await `wait()` to its end, and call it again after each cancellation. Then raise the last cancellation, if there
     was one. `wait` must return without yielding once its condition holds.
     """
@@ -44,7 +44,7 @@ async def await_task(task: asyncio.Task[Any], on_cancel: Callable[[], object] = 
         if not task.done():
             await _CancelRelay(task, on_cancel)
 
-    await outlast_cancellation(wait)
+    await wait_despite_cancellation(wait)
 
 
 class _CancelRelay(asyncio.Future[None]):

@@ -86,7 +86,7 @@ class Feed(RemoteWatcher):
         """Set when there may be new events, or the watch has ended."""
         self._error: Error | None = None
         """The error with which the watch has ended."""
-        self.outlasts_outage = False
+        self.retries_in_outage = False
         """Whether starting the watch waits through an outage, instead of failing after the client's timeout."""
         self._beginning = spawn(self._begin(reads_state=with_state and not revision))
 
@@ -120,7 +120,7 @@ class Feed(RemoteWatcher):
         """Remove and return the next event. There must be one."""
         event = self.events.popleft()
         self._bytes -= _size([event])
-        self._go_on()
+        self._resume()
         return event
 
     def pop_all(self) -> list[Event]:
@@ -128,7 +128,7 @@ class Feed(RemoteWatcher):
         events = [*self.events]
         self.events.clear()
         self._bytes = 0
-        self._go_on()
+        self._resume()
         return events
 
     async def catch_up(self) -> None:
@@ -167,7 +167,7 @@ class Feed(RemoteWatcher):
         elif self._with_state and isinstance(error, Compacted | Replaced):
             if isinstance(error, Replaced):
                 self.next_revision = self._first = 0
-            self.outlasts_outage = True
+            self.retries_in_outage = True
             self._beginning = spawn(self._begin(reads_state=True))
         else:
             self._end(error)
@@ -176,13 +176,15 @@ class Feed(RemoteWatcher):
         began = now()
         try:
             if reads_state:
-                found = await self._hub.read_state(RangeRequest(key=self.key, range_end=self.end), self.outlasts_outage)
+                found = await self._hub.read_state(
+                    RangeRequest(key=self.key, range_end=self.end), self.retries_in_outage
+                )
                 items = filterfalse(is_ticket, found.kvs) if self._hides_tickets else found.kvs
                 self._add(_state(items, self.next_revision - 1))
                 self.next_revision = found.header.revision + 1
                 self.confirmed_at = began
             else:
-                revision = await self._hub.revision(self.key, self.outlasts_outage)
+                revision = await self._hub.revision(self.key, self.retries_in_outage)
                 if not 0 < self.next_revision <= revision:
                     self.next_revision = revision + 1
                     self.confirmed_at = began
@@ -191,9 +193,9 @@ class Feed(RemoteWatcher):
         else:
             self._is_paused = True
             self.cluster_id = self._hub.cluster_id
-            self._go_on()
+            self._resume()
 
-    def _go_on(self) -> None:
+    def _resume(self) -> None:
         """Continue a paused watch if the reader has taken half of the buffer."""
         if self._is_paused and self._bytes <= _MAX_WAITING_BYTES // 2:
             self._is_paused = False

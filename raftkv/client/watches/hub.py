@@ -165,7 +165,7 @@ class RemoteWatchHub:
     async def read(self, request: rpc.RangeRequest, retry_until_leader: bool = False) -> rpc.RangeResponse:
         """Read keys. `retry_until_leader`: repeat the read until there is a leader. Raises NotApplied."""
         if retry_until_leader:
-            return await self._outlast(lambda: self.read(request))
+            return await self._retry_in_outage(lambda: self.read(request))
         outage = self._store.outage
         try:
             response = await self._store.range_for_watch(request)
@@ -196,10 +196,10 @@ class RemoteWatchHub:
                     raise
             return await read_in_pages(self.read, request, math.inf if retry_until_leader else self.timeout)
 
-        return await (self._outlast(attempt) if retry_until_leader else attempt())
+        return await (self._retry_in_outage(attempt) if retry_until_leader else attempt())
 
-    async def _outlast(self, read: Callable[[], Awaitable[rpc.RangeResponse]]) -> rpc.RangeResponse:
-        """Like `Outage.outlast`, but never switch the client to a restored cluster."""
+    async def _retry_in_outage(self, read: Callable[[], Awaitable[rpc.RangeResponse]]) -> rpc.RangeResponse:
+        """Like `Outage.retry`, but never switch the client to a restored cluster."""
         backoff = Backoff()
         while True:
             try:

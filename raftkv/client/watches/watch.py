@@ -47,7 +47,7 @@ class AsyncWatch:
         return self
 
     async def __anext__(self) -> Event:
-        feed = self._opened(outlasts_outage=True)
+        feed = self._opened(retries_in_outage=True)
         try:
             await feed.wait()
         except NotApplied:
@@ -59,7 +59,7 @@ class AsyncWatch:
     async def next(self, timeout: Seconds | None = None) -> Event | None:
         """The next event; None if there is none within `timeout` seconds."""
         seconds = None if timeout is None else as_seconds("timeout", timeout)
-        feed = self._opened(outlasts_outage=seconds is None)
+        feed = self._opened(retries_in_outage=seconds is None)
         return feed.pop() if await feed.wait(seconds) else None
 
     async def close(self) -> None:
@@ -73,12 +73,12 @@ class AsyncWatch:
         below 3 while the cluster can be reached, and the program reads the events."""
         return float("inf") if self._feed is None else self._feed.age
 
-    def _opened(self, outlasts_outage: bool = False) -> Feed:
+    def _opened(self, retries_in_outage: bool = False) -> Feed:
         self._check_process()
         if self._feed is None:
             self._feed = self._begin()
             self._scheduler = current_scheduler()
-            self._feed.outlasts_outage = outlasts_outage
+            self._feed.retries_in_outage = retries_in_outage
         return self._feed
 
     def _is_inherited(self) -> bool:

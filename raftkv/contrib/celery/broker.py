@@ -37,7 +37,7 @@ from raftkv.client.internal import (
 )
 from raftkv.contrib.celery import pieces
 from raftkv.contrib.celery.calls import UNSTORED, Purpose, await_client, call, write
-from raftkv.contrib.common import PAUSE_S, outlast_refusals
+from raftkv.contrib.common import PAUSE_S, retry_while_refused
 from raftkv.contrib.eviction import warn_of_eviction
 
 LARGE: Final = "/large"
@@ -139,7 +139,7 @@ class Broker:
             while task_id in UNSTORED.task_ids:  # if the worker dies without a stored result, the job must stay
                 time.sleep(PAUSE_S)
             with suppress(Error, OperationalError):  # the job stays among the failed ones
-                outlast_refusals(lambda: run_on_store(self.client, remove_finished, job))
+                retry_while_refused(lambda: run_on_store(self.client, remove_finished, job))
 
         new_thread("raftkv-celery-finish", remove).start()
 

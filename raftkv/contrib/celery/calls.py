@@ -28,7 +28,7 @@ from raftkv.contrib.common import (
     is_refusal,
     is_worker,
     note_refusal,
-    outlast,
+    retry_in_outage,
 )
 
 WORK_RESERVE: Final = 1
@@ -112,7 +112,7 @@ def _works_on_task() -> bool:
 
 def _call_unless_full[T](attempt: Callable[[], T]) -> T:
     try:
-        return _despite_time_limit(outlast, attempt) if _works_on_task() else _once(attempt)
+        return _despite_time_limit(retry_in_outage, attempt) if _works_on_task() else _once(attempt)
     except ClusterReplaced as error:  # kombu would retry a heartbeat for ever, and the worker would never stop
         raise OperationalError(str(error)) from None
     except Error as error:

@@ -38,7 +38,7 @@ from raftkv.contrib.common import (
     is_outage,
     is_refusal,
     note_refusal,
-    outlast_refusals,
+    retry_while_refused,
     storable,
 )
 from raftkv.contrib.eviction import warn_of_eviction
@@ -228,7 +228,7 @@ class TaskBackend(BaseTaskBackend):
         """Run a task whose job another process holds, and store its result. If this process cannot load the task, this
         only returns the reason."""
         # Let this process's client find the cluster first. After a restore, the task's own first call would fail.
-        outlast_refusals(lambda: self._client.exists(self._key(record["id"])))
+        retry_while_refused(lambda: self._client.exists(self._key(record["id"])))
         return self._run(record, has_attempts)
 
     def _run(self, record: Record, has_attempts: bool) -> str | None:
@@ -264,7 +264,7 @@ class TaskBackend(BaseTaskBackend):
     def _finish(self, record: Record, result: Any) -> None:
         record["finished_at"] = timezone.now().isoformat()
         try:
-            outlast_refusals(partial(self._store_end, record))
+            retry_while_refused(partial(self._store_end, record))
         except ClusterReplaced:
             raise
         except Error as error:  # the result is too large, or the store is full
@@ -294,10 +294,10 @@ class TaskBackend(BaseTaskBackend):
         elif record.pop("return_value") is not None:
             record["errors"] = [_error(refusal, "the return value could not be stored: see the worker's log")]
         try:
-            outlast_refusals(partial(self._store_end, record))
+            retry_while_refused(partial(self._store_end, record))
         except Error:  # a record of raftkv 1.1.0 has no padding
             key = self._key(record["id"])
-            outlast_refusals(lambda: self._client.delete(key))
+            retry_while_refused(lambda: self._client.delete(key))
             with suppress(Error):
                 self._client.set(key, json.dumps(record | {"args": [], "kwargs": {}}), self._result_ttl)
 

@@ -351,7 +351,7 @@ def _become_leader(member: Member, candidate: Candidate) -> None:
         elected_at=member.now,
         log_time_ms=log_time_ms,
         quorum_first=QuorumFirst(member.config.thrifty_timeout),
-        judged_from=max(member.now, member.resigned_until if candidate.released else 0.0),
+        slow_check_since=max(member.now, member.resigned_until if candidate.released else 0.0),
         held_until=member.now + (member.config.transfer_hold if candidate.by_operator else 0.0),
     )
     use_configuration(member, leader)

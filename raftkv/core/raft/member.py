@@ -141,7 +141,7 @@ class Leader:
     log_time_ms: int
     """The log time (see `Entry.time_ms`) when the leader begins to serve."""
     quorum_first: QuorumFirst
-    judged_from: float
+    slow_check_since: float
     """`transfer_if_slow` considers only those of the leader's own syncs and pauses that end after this time."""
     reads: deque[WaitingRead] = field(default_factory=deque)
     """The reads that wait, in the order of their arrival."""

@@ -225,7 +225,7 @@ def transfer_if_slow(member: Member, leader: Leader) -> None:
     """Hand over if this leader has been slow for a while, and a quorum without it is much faster. A follower counts
     only if it has the entries from the time of the leader's delays. Otherwise its report may predate a delay that has
     hit all members."""
-    seconds, index = member.own_delays.lasting(leader.judged_from, member.now)
+    seconds, index = member.own_delays.lasting(leader.slow_check_since, member.now)
     if not seconds or leader.transfer is not None:
         return
     faster = {
@@ -237,7 +237,7 @@ def transfer_if_slow(member: Member, leader: Leader) -> None:
         with suppress(TransferRefused):
             begin_transfer(member, leader, min(faster, key=lambda peer: (leader.progress[peer].backlog, faster[peer])))
             member.note(f"is much slower than a majority: three of its syncs or pauses took {seconds:.3g} s or more")
-            leader.judged_from = member.now  # if the transfer fails, writes go on for a while
+            leader.slow_check_since = member.now  # if the transfer fails, writes go on for a while
             member.resigned_until = member.now + _RESIGNATION_INTERVAL * member.config.election_timeout
 
 

@@ -117,7 +117,7 @@ class ConfirmationTracker[Read]:
         settled: list[tuple[list[Read], int]] = []
         while now >= self.deadline():
             request = self._request
-            term = self._begin(now) if request is None else self._pursue(request, now)
+            term = self._begin(now) if request is None else self._advance_request(request, now)
             if term is not None:
                 settled.append((self._asked_for, term))
                 self._asked_for = []
@@ -143,7 +143,7 @@ class ConfirmationTracker[Read]:
             self._ask(request, quorum.needed, now)
         return None
 
-    def _pursue(self, request: _OpenRequest, now: float) -> int | None:
+    def _advance_request(self, request: _OpenRequest, now: float) -> int | None:
         """Advance an open request. Returns the confirmed term, 0 if the request has failed, or None if it is still
         open.
         """

@@ -143,7 +143,7 @@ def describe(entry: Entry, full: bool = False) -> list[str]:
         lines = [_line(each, full) + _condition(each, guards or []) for each in operations]
         return lines or ["(a batch without operations)"]
     except ValueError as error:  # Malformed, or not UTF-8
-        return [f"({len(entry.payload)} bytes that mean nothing: {printable(str(error).encode())})"]
+        return [f"({len(entry.payload)} bytes that cannot be decoded: {printable(str(error).encode())})"]
 
 
 def _condition(operation: Operation, guards: list[Guard]) -> str:

@@ -435,7 +435,7 @@ READS = [
         (
             Patch(
                 _TRACKER,
-                "ConfirmationTracker._pursue",
+                "ConfirmationTracker._advance_request",
                 "if request.quorum is not self._raft.read_quorum:\n    return 0\nif request.missing <= 0:",
                 "if request.missing <= 0:",
             ),

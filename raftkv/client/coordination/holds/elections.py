@@ -90,7 +90,7 @@ class AsyncElection(AsyncHolding):
         self._latest = None
         with suppress(NotApplied):  # the program does not lead, or the client is closed
             await self.release()
-        if latest is not None and not self._renewer.is_inherited(self.epoch) and latest.lease.has_run_out():
+        if latest is not None and not self._renewer.is_inherited(self.epoch) and latest.lease.is_expired():
             raise NotHeld("lost: the lease had ended before the resignation, or the key was deleted")
 
     async def campaign(self, value: str | bytes = b"", timeout: Seconds | None = -1) -> bool:
@@ -110,7 +110,7 @@ class AsyncElection(AsyncHolding):
             return True
         if self.is_leader:
             with suppress(NotHeld):
-                await self._store.outage.outlast(lambda: self.proclaim(value))
+                await self._store.outage.retry(lambda: self.proclaim(value))
             if self.is_leader:
                 return True
         self.check_resigned(self._caller())
@@ -141,14 +141,14 @@ class AsyncElection(AsyncHolding):
         leader. Changes between two steps of the iteration are combined into one."""
         last_yielded: tuple[int, int] | None = None
         while True:
-            tickets, header = await self._store.outage.outlast(lambda: read_first_ticket(self._store, self._name))
+            tickets, header = await self._store.outage.retry(lambda: read_first_ticket(self._store, self._name))
             proclaimed = (header.cluster_id, tickets[0].mod_revision) if tickets else (0, 0)
             if proclaimed != last_yielded:
                 last_yielded = proclaimed
                 yield tickets[0].value if tickets else None
             start, end = (tickets[0].key, b"") if tickets else bounds(self._name)
             change = partial(next_change, self._store, start, header.revision, end, cluster_id=header.cluster_id)
-            await self._store.outage.outlast(change)  # retry, since the member may be at its limit of watches
+            await self._store.outage.retry(change)  # retry, since the member may be at its limit of watches
 
     @property
     def is_leader(self) -> bool:

@@ -29,7 +29,7 @@ class Guard(Protocol):
     @property
     def waits_for_space(self) -> bool: ...
 
-    def is_void(self) -> bool: ...
+    def is_invalid(self) -> bool: ...
 
 
 class _JobGuard(Guard, Protocol):
@@ -47,14 +47,14 @@ async def transact_guarded(
     timed: Sequence[tuple[rpc.PutRequest, Seconds]] = (),
 ) -> rpc.TxnResponse:
     """Like `RemoteStore.transact_with_ttls`, but raises NotHeld if a ticket is lost before the request is sent."""
-    is_void: Callable[[], bool] | None = partial(_is_any_void, tickets) if tickets else None
+    is_invalid: Callable[[], bool] | None = partial(_is_any_invalid, tickets) if tickets else None
     if not (jobs := [cast(_JobGuard, ticket) for ticket in tickets if ticket.waits_for_space]):
-        return await store.transact_with_ttls(request, timed, None, is_void)
+        return await store.transact_with_ttls(request, timed, None, is_invalid)
     request.reserve = request.reserve or 1
     pause = _FIRST_PAUSE_S
     while True:
         try:
-            return await store.transact_with_ttls(request, timed, None, is_void)
+            return await store.transact_with_ttls(request, timed, None, is_invalid)
         except NotApplied as refusal:
             if not is_out_of_space(refusal) or _can_never_fit(store, jobs, request, refusal):
                 raise
@@ -62,15 +62,15 @@ async def transact_guarded(
                 _LOG.warning("raftkv: a worker keeps its job, and waits for space: %s", reason_of(refusal))
             if not await jobs[0].pause_for_space(pause):
                 raise
-        if _is_any_void(tickets):
+        if _is_any_invalid(tickets):
             raise not_done(NotHeld, "lost while the write waited for space", "FAILED_PRECONDITION")
         pause = min(2 * pause, _LONGEST_PAUSE_S)
         for put, _ in timed:
             put.lease = 0  # the refused attempt has revoked it
 
 
-def _is_any_void(tickets: Sequence[Guard]) -> bool:
-    return any(ticket.is_void() for ticket in tickets)
+def _is_any_invalid(tickets: Sequence[Guard]) -> bool:
+    return any(ticket.is_invalid() for ticket in tickets)
 
 
 def _can_never_fit(store: RemoteStore, jobs: Sequence[_JobGuard], request: rpc.TxnRequest, refusal: NotApplied) -> bool:

@@ -71,7 +71,7 @@ class AsyncHolding(AsyncReleasing):
     _blocks: Blocks | None = None
     """The `with` blocks whose writes this object guards; None if it guards none."""
     _not_held = "not held: it was never acquired, or has been released"
-    lost = LazyAttribute[asyncio.Event](lambda self: self._renewer.new_loss(self._wait_queue.has_run_out))
+    lost = LazyAttribute[asyncio.Event](lambda self: self._renewer.new_loss(self._wait_queue.is_expired))
     """An event that is set when this holder loses its lock, leadership or job, because the lease has ended or the
     key was deleted. It is cleared when this object acquires the lock or the leadership again."""
 
@@ -163,11 +163,11 @@ class AsyncHolding(AsyncReleasing):
             call_locked(renewal_lock(), self._forget_parent)
         if self._wait_queue and (held := self._wait_queue.held()) and held.owner == owner:
             if self.is_reentrant:
-                if held.is_void():  # acquiring it anew would hide the loss from the outer `with` block
+                if held.is_invalid():  # acquiring it anew would hide the loss from the outer `with` block
                     raise NotHeld("lost: release the lock before you acquire it again")
                 held.reentries += 1
                 return True
-            if held.is_void():
+            if held.is_invalid():
                 held.close()
         ticket = self._new_ticket(value)
         try:
@@ -220,7 +220,7 @@ class AsyncHolding(AsyncReleasing):
         """Raise NotHeld if another thread or task led, has lost its lease, and has not resigned yet. It may still act
         as the leader, and another campaign with the same object would hide the loss from it."""
         ticket = self._wait_queue.held()
-        if ticket and ticket.is_void() and ticket.owner != owner and not self._renewer.is_inherited(self.epoch):
+        if ticket and ticket.is_invalid() and ticket.owner != owner and not self._renewer.is_inherited(self.epoch):
             raise NotHeld("lost: the thread or task that led must resign first; until then use another election object")
 
     def give_back(self) -> None:
@@ -240,7 +240,7 @@ class AsyncHolding(AsyncReleasing):
         if not self._wait_queue:
             return 0
         held = [ticket for ticket in self._own_tickets() if ticket.is_acquired]
-        return sum([1 + ticket.reentries for ticket in held if self.is_reentrant or not ticket.is_void()])
+        return sum([1 + ticket.reentries for ticket in held if self.is_reentrant or not ticket.is_invalid()])
 
     def holds_after_block(self) -> int:
         return self.count_holds() - 1 if self.is_reentrant else 0

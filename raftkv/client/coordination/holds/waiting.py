@@ -88,7 +88,7 @@ class Waiter:
         message, or 0 if the lease expires first."""
         backoff = Backoff()
         revision = 0
-        while not (revision or lease.has_run_out()):
+        while not (revision or lease.is_expired()):
             request.token, wakeups = self._store.expect(self.wake)
             may_be_registered = True
             try:
@@ -108,7 +108,7 @@ class Waiter:
         if not wakeups:
             self.is_behind = True
             self._store.outage.end()
-            await self.sleep_until(lambda: bool(wakeups) or lease.has_run_out())
+            await self.sleep_until(lambda: bool(wakeups) or lease.is_expired())
         return wakeups[0] if wakeups else 0
 
     async def sleep_until(self, condition: Callable[[], bool]) -> None:

@@ -80,7 +80,7 @@ async def _transact_acking(
     if any(job.ticket.store is not store for job in jobs):
         raise WrongType(f"a job must be acknowledged by the client that has taken it; {NOT_DONE}")
     for job in jobs:
-        if job.holder().is_void():
+        if job.holder().is_invalid():
             job.ticket.raise_lost()
     acked: list[AsyncJob[Any]] | None = None
     try:

@@ -139,11 +139,11 @@ class JobTicket(Ticket):
             self.job = job
             jobs.seems_empty = not job.has_more
             if self._through_outages:
-                self.lease.trusts_clock = self.is_void()
+                self.lease.trusts_clock = self.is_invalid()
             return True
         if applied.value:
             self._log_set_aside(job)
-        elif not (applied.revision or self.lease.has_run_out()):  # with a revision, the queue may have another job
+        elif not (applied.revision or self.lease.is_expired()):  # with a revision, the queue may have another job
             jobs.seems_empty = True
             if self.waiter is not None:
                 self.waiter.is_behind = True
@@ -169,7 +169,7 @@ class JobTicket(Ticket):
     def take_call(self) -> StoreCall:
         """Return a take for the caller to send. Its outcome goes to `hold_or_close`."""
         self._own_queue.append(self)
-        return self.store.new_call(*self._register(), None, self.lease.may_get_no_key)
+        return self.store.new_call(*self._register(), None, self.lease.must_not_attach_keys)
 
     async def hold_or_close(self, outcome: Applied | Error, report_loss: ReportLoss) -> None:
         with suppress(Error):  # if the error persists, a later take waits for the cluster or raises the error
@@ -192,7 +192,7 @@ class JobTicket(Ticket):
     async def pause_for_space(self, seconds: float) -> bool:
         """Pause a guarded write for this time, or until the ticket is lost. Returns False if `stop` is set."""
         until = monotonic() + seconds
-        while (left := until - monotonic()) > 0 and not self.is_void():
+        while (left := until - monotonic()) > 0 and not self.is_invalid():
             if self.stop is not None and self.stop.is_set():
                 self.has_stopped_write = True
                 return False
@@ -291,9 +291,9 @@ class JobTicket(Ticket):
     async def _was_acknowledged(self) -> bool:
         """Whether an attempt with an unknown outcome has succeeded: the job is gone, but its lease is still alive."""
         request = rpc.RangeRequest(key=self._name + JOBS + self.job.id, keys_only=True)
-        if self.is_void() or any(kv.create_revision < self.revision for kv in (await self.store.range(request)).kvs):
+        if self.is_invalid() or any(kv.create_revision < self.revision for kv in (await self.store.range(request)).kvs):
             return False
-        return await self.store.keep_alive(self.lease.id) > 0 and not self.is_void()
+        return await self.store.keep_alive(self.lease.id) > 0 and not self.is_invalid()
 
     async def release(self, delay: int | None = None, counts: bool = True, reason: str | None = None) -> None:
         """Return the job to the queue. It is set aside instead after its last attempt, or if there is a `reason`."""
@@ -321,7 +321,7 @@ class JobTicket(Ticket):
 
     async def pause_if_refused(self, error: Error) -> bool:
         """Return True, after a pause, if the write that has failed should be repeated (`on_refusal`)."""
-        if self.on_refusal is None or StatusCode[error.code] not in REFUSALS or self.is_void():
+        if self.on_refusal is None or StatusCode[error.code] not in REFUSALS or self.is_invalid():
             return False
         # Retry while the lease has time left, or for one ttl after the first refusal. A limit is needed, since a client
         # that can't log in never learns that its lease has ended. `remaining` alone would not do, since it

@@ -54,7 +54,7 @@ class JobWait:
         or a restore.
         """
         feed = feed_opener(self._store, (self._name + suffix, b""), None, previous=False, state=True)()
-        feed.outlasts_outage = True
+        feed.retries_in_outage = True
         return feed
 
     async def _await_deletion(self, feed: Feed) -> None:

@@ -242,11 +242,11 @@ class _HoldWriter:
             await self._attempt()
             for each in waiting:
                 each.set()
-            if self._ticket.is_void():
+            if self._ticket.is_invalid():
                 return
 
     async def _attempt(self) -> None:
-        if self._ticket.is_void():
+        if self._ticket.is_invalid():
             return
         self._check_at = monotonic() + _CHECK_S
         try:
@@ -328,7 +328,7 @@ class _HoldWriter:
     async def _put(self, record: ScheduleRecord) -> None:
         request, _ = transaction_request((), Put(self._name + SCHEDULE_RECORD, record.encode()), ())
         request.compare.extend(self._ticket.conditions())
-        await self._store.transact(request, is_void=self._ticket.is_void)
+        await self._store.transact(request, is_invalid=self._ticket.is_invalid)
 
 
 def _wall_time() -> float:

@@ -251,7 +251,7 @@ class _Name:
         result."""
         self._last: Future[list[SocketAddress]] | None = None
         """The future of the latest lookup that has ended."""
-        self._rested_at = 0.0
+        self._burst_allowed_at = 0.0
         """When the rate limit allows a full burst of lookups again."""
         self._lookups = 0
         self.is_slow = False
@@ -274,9 +274,9 @@ class _Name:
         with self._lock:
             now = monotonic()
             if self._next is None:
-                if self._last is not None and self._rested_at - now > (_LOOKUP_BURST - 1) * _LOOKUP_INTERVAL_S:
+                if self._last is not None and self._burst_allowed_at - now > (_LOOKUP_BURST - 1) * _LOOKUP_INTERVAL_S:
                     return self._last
-                self._rested_at = max(self._rested_at, now) + _LOOKUP_INTERVAL_S
+                self._burst_allowed_at = max(self._burst_allowed_at, now) + _LOOKUP_INTERVAL_S
             response = self._next or Future()
             # Start a further lookup if lookups are slow: the running one may have lost a packet, and a new one can end
             # first.

@@ -361,8 +361,8 @@ def test_refusal_of_one_of_two_writes_spares_the_other(own, patient, refused):
 
 def test_void_write_is_not_sent_with_another(own, patient):
     store = own._store
-    void = store.new_call(Code.INCREMENT, b"count", b"10", is_void=lambda: True)
-    first, second = run_blocking(store.finish_pair(void, store.new_call(Code.INCREMENT, b"count", b"1")))
+    invalid = store.new_call(Code.INCREMENT, b"count", b"10", is_invalid=lambda: True)
+    first, second = run_blocking(store.finish_pair(invalid, store.new_call(Code.INCREMENT, b"count", b"1")))
     assert (type(first), second) == (NotHeld, 1)
 
 

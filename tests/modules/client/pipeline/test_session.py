@@ -221,7 +221,7 @@ def test_exchange_encodes_as_protobuf_does_and_takes_only_its_own_response(net, 
 
 def test_write_for_a_lost_hold_takes_no_exchange(net):
     call = PendingCall(Code.SET, b"key", b"", b"", net.now + TIMEOUT)
-    call.is_void = lambda: True
+    call.is_invalid = lambda: True
     assert net.session.begin_exchange(call.as_lone(), net.now) is None
     assert call.withdraw()
 

@@ -85,10 +85,10 @@ def test_each_operation_is_one_line(node: Path):
     assert out.startswith(SHOWN)
     rest = out.removeprefix(SHOWN).splitlines()
     assert [line.split()[:2] for line in rest] == [["4", "2"], ["5", "2"], ["6", "2"], ["7", "2"], ["8", "3"]]
-    assert "(8 bytes that mean nothing: " in rest[0]
+    assert "(8 bytes that cannot be decoded: " in rest[0]
     assert rest[1].endswith("SET ключ värde\\x1b[31m")
-    assert "(5 bytes that mean nothing: " in rest[2]
-    assert "(11 bytes that mean nothing: unknown command 'SING')" in rest[3]
+    assert "(5 bytes that cannot be decoded: " in rest[2]
+    assert "(11 bytes that cannot be decoded: unknown command 'SING')" in rest[3]
     assert rest[4].endswith("  CAS k old new")
     assert contents(node) == before
 
@@ -101,7 +101,7 @@ def test_requests_of_etcd_are_shown():
         (request_operation(RequestKind.TXN, transaction), 'TXN success { request_delete_range { key: "k" } }'),
         (
             Operation(Code.REQUEST, b"", b"\xff"),
-            "(43 bytes that mean nothing: no request of etcd's API that is known here)",
+            "(43 bytes that cannot be decoded: no request of etcd's API that is known here)",
         ),
     ]
     for operation, line in requests:

@@ -33,7 +33,7 @@ def other(addresses):
 @pytest.fixture
 def unaware(monkeypatch):
     """The client sends its writes although it may know of a loss, so only the state machine can refuse them."""
-    monkeypatch.setattr(Guard, "is_void", lambda _: False)
+    monkeypatch.setattr(Guard, "is_invalid", lambda _: False)
 
 
 @pytest.fixture

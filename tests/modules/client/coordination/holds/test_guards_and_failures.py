@@ -59,7 +59,7 @@ def test_writes_of_a_forked_child_do_not_depend_on_the_lock_of_its_parent(client
 
 
 def test_writes_stay_guarded_across_a_restart(lone, monkeypatch):  # noqa: F811
-    monkeypatch.setattr(Guard, "is_void", lambda _: False)
+    monkeypatch.setattr(Guard, "is_invalid", lambda _: False)
     with lone.client(60) as client, lone.client(60) as other, suppress(NotHeld), client.lock("lock", 600) as lock:
         client.set("key", "held")
         other.delete(lock.compare().key)

@@ -122,7 +122,7 @@ class FakeStore:
             raise NotApplied("no leader", "UNAVAILABLE")
         return 10
 
-    async def revoke(self, lease, is_void=None):
+    async def revoke(self, lease, is_invalid=None):
         self.revoked.append(lease)
 
 
@@ -315,10 +315,10 @@ async def test_cached_lease_of_a_former_connection_is_neither_reused_nor_revoked
 
 
 async def test_revocation_of_a_cached_lease_is_not_repeated_on_another_connection(clock, store):
-    async def lose_connection(lease, is_void):
-        attempts.append(is_void())
+    async def lose_connection(lease, is_invalid):
+        attempts.append(is_invalid())
         store.connection = object()
-        attempts.append(is_void())
+        attempts.append(is_invalid())
         raise NotApplied("the connection has ended", "UNAVAILABLE")
 
     renewer, attempts, store.revoke = LeaseRenewer(store), [], lose_connection
@@ -358,7 +358,7 @@ async def test_client_that_is_closed_during_a_slow_grant_gets_no_lease(clock, st
 
 @pytest.mark.parametrize("is_lost", [False, True], ids=["held", "lost after the job has finished"])
 async def test_wait_for_acknowledgements_does_not_include_the_revocation(clock, store, is_lost):
-    async def hang(*_, is_void=None):
+    async def hang(*_, is_invalid=None):
         await is_over.wait()
 
     async def acknowledge():
@@ -380,7 +380,7 @@ def test_lease_that_ends_during_an_outage_is_revoked_after_it(clock, store, is_k
     async def main():
         revoke, is_over = store.revoke, asyncio.Event()
 
-        async def fail(lease=0, is_void=None):
+        async def fail(lease=0, is_invalid=None):
             if not is_over.is_set():
                 raise NotApplied("no leader", "UNAVAILABLE")
             await revoke(lease)
