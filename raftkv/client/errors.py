@@ -49,7 +49,7 @@ class Error(Exception):
           change, a blocking call in a callback, a watch that was opened before a fork, and a backup that can't be
           written.
         * `ABORTED`: the client's session had expired when it retried a write, users or roles changed while the
-          connection was lost, or a new leader did not take over in time.
+          connection was lost, a new leader did not take over in time, or another item of `set_many` is invalid.
         * `CANCELLED`: the client was closed.
         * `DATA_LOSS`: a backup arrived damaged, a transaction was applied but its response is lost, or the cluster's
           data was replaced by an older copy during a watch.

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import Any, Final, Literal
 
 from raftkv.client.arguments import as_bytes
-from raftkv.client.errors import NOT_DONE, WrongType, WrongValue
+from raftkv.client.errors import WrongType, WrongValue, not_done
 
 type Functions[V] = tuple[Callable[[V], str | bytes], Callable[[bytes], V]]
 """A function that encodes a value, and one that decodes it."""
@@ -36,7 +36,7 @@ class Codec[V]:
         except Exception as error:
             kind = WrongType if isinstance(error, TypeError) else WrongValue
             advice = _FOR_OTHER_VALUES if self._encode == _NAMED["json"][0] else ""
-            raise kind(f"the value can't be encoded: {error}{advice}; {NOT_DONE}") from error
+            raise not_done(kind, f"the value can't be encoded: {error}{advice}", "INVALID_ARGUMENT") from error
         return as_bytes("the result of encode", data)
 
     def decode(self, key: bytes, data: bytes) -> V:

@@ -1,13 +1,16 @@
 """Encodes the arguments of `set_many`, and builds its error. pipeline/bulk.py sends its writes."""
 
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Hashable, Iterable, Mapping, Sequence
+from typing import Any, Final, NamedTuple, NoReturn
 
 from raftkv.client.arguments import Seconds, as_bytes, checked_ttl
-from raftkv.client.errors import NOT_DONE, Error, NotApplied, OutcomeUnknown, WrongType, restated
+from raftkv.client.errors import NOT_DONE, Error, NotApplied, OutcomeUnknown, WrongType, WrongValue, restated
 from raftkv.client.pipeline.bulk import Write
 from raftkv.common.protocol import signatures as ops
+from raftkv.common.protocol.key_ranges import quoted_with_ending
 from raftkv.common.protocol.operations import Code, encode_arguments
+
+_NONE_STORED: Final = "no key was stored"
 
 
 class EncodedItems(NamedTuple):
@@ -25,14 +28,43 @@ def set_write(key: bytes, value: bytes, ttl: int | None = None, if_absent: bool 
 
 def encode_items(items: Mapping[Any, Any] | Iterable[tuple[Any, Any]], ttl: Seconds | None) -> EncodedItems:
     """Check all arguments, and return one write for each distinct key, with its last value."""
-    code, _, _, expected = set_write(b"", b"", None if ttl is None else checked_ttl(ttl))
+    pairs = items.items() if isinstance(items, Mapping) else [*_checked_pairs(items)]
+    try:
+        code, _, _, expected = set_write(b"", b"", None if ttl is None else checked_ttl(ttl))
+    except NotApplied as cause:
+        failure = restated(cause, type(cause), _NONE_STORED)
+        failure.refused = {given: cause for given, _ in pairs}
+        raise failure from None
     keys: dict[bytes, str | bytes] = {}
     writes: dict[bytes, Write] = {}
-    for given, value in items.items() if isinstance(items, Mapping) else _checked_pairs(items):
-        key = as_bytes("key", given)
-        keys[key] = given
-        writes[key] = code, key, as_bytes("value", value), expected
+    invalid: dict[Any, NotApplied] = {}
+    for given, value in pairs:
+        try:
+            key = as_bytes("key", given)
+            writes[key] = code, key, as_bytes("value", value), expected
+            keys[key] = given
+        except NotApplied as error:
+            invalid[given] = error.with_traceback(None)
+    if invalid:
+        refuse_all((given for given, _ in pairs), invalid)
     return EncodedItems([*keys.values()], [*writes.values()])
+
+
+def refuse_all(keys: Iterable[Any], invalid: Mapping[Any, NotApplied]) -> NoReturn:
+    """Raise the error of a call that has sent nothing, because the items in `invalid` cannot be encoded.
+
+    Its `refused` has the valid keys too. A program that retries only those in `refused` would otherwise lose them.
+    """
+    key, cause = next(iter(invalid.items()))
+    error = restated(cause, type(cause), f"{_first_key(key)}; {_NONE_STORED}")
+    not_sent = NotApplied(f"another item is invalid; {NOT_DONE}", "ABORTED")
+    error.refused = {each: invalid.get(each, not_sent) for each in keys}
+    raise error from cause.__cause__
+
+
+def _first_key(key: object) -> str:
+    name = key if isinstance(key, bytes) else str(key).encode(errors="backslashreplace")
+    return f"the first such key is {quoted_with_ending(name)}"
 
 
 def _checked_pairs(items: object) -> Iterable[Sequence[Any]]:
@@ -42,6 +74,8 @@ def _checked_pairs(items: object) -> Iterable[Sequence[Any]]:
     for pair in items:
         if not (isinstance(pair, tuple | list) and len(pair) == 2):
             raise WrongType(f"{problem}, but an item is no such pair; {NOT_DONE}")
+        if not isinstance(pair[0], str | bytes | Hashable):  # it could not be a key of `refused`
+            raise WrongType(f"key must be str or bytes, not {type(pair[0]).__name__}; {NOT_DONE}")
         yield pair
 
 
@@ -51,13 +85,14 @@ def raise_failures(keys: Sequence[str | bytes], outcomes: Sequence[Error | None]
         return
     refused = {key: each for key, each in zip(keys, outcomes, strict=True) if isinstance(each, NotApplied)}
     unknown = {key: each for key, each in zip(keys, outcomes, strict=True) if isinstance(each, OutcomeUnknown)}
-    cause: Error = next(iter((unknown or refused).values()))
+    first, cause = next(iter((unknown or refused).items()))
+    culprit = f"{_first_key(first)}; " if isinstance(cause, WrongValue) else ""
     if len(refused) == len(keys):
-        error = restated(cause, type(cause), "no key was stored")
+        error = restated(cause, type(cause), culprit + _NONE_STORED)
     else:
         stored = len(keys) - len(refused) - len(unknown)
         counts = f"keys stored: {stored}, not stored: {len(refused)}, unknown: {len(unknown)}"
-        error = restated(cause, OutcomeUnknown, f"{counts} (see the error's `refused` and `unknown`)")
+        error = restated(cause, OutcomeUnknown, f"{culprit}{counts} (see the error's `refused` and `unknown`)")
     error.refused = refused
     error.unknown = unknown
     raise error

@@ -24,7 +24,7 @@ from typing import Any, Final, NamedTuple, cast
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
 from raftkv import Client, Error, Exists, NotApplied, Put
-from raftkv.client.internal import delete_keys
+from raftkv.client.internal import checked_ttl, delete_keys
 from raftkv.contrib.common import LOG, SharedClient, fitting, is_outage, storable, warn_once
 from raftkv.contrib.django.cache_quota import keep_quota, prefix_of
 from raftkv.contrib.django.cache_space import admit
@@ -259,6 +259,8 @@ class Cache(BaseCache):
         if (ttl := self.get_backend_timeout(timeout)) == 0:
             self.delete_many(data, version)
             return []
+        if ttl is not None:
+            checked_ttl(ttl)  # its error would otherwise be taken for that of a value that is too large
         entries = [self._entry(key, value, version) for key, value in data.items()]
         return [entry.key for some in batched(entries, _STEP_KEYS) for entry in self._set_entries(some, ttl)]
 
@@ -271,7 +273,7 @@ class Cache(BaseCache):
         try:
             client.set_many({entry.name: entry.data for entry in entries if entry.name not in missing}, ttl)
         except Error as error:
-            if not (errors := {**error.refused, **error.unknown}):  # the timeout is invalid
+            if not (errors := {**error.refused, **error.unknown}):
                 raise
             self._drop_refused([(entry, errors[entry.name]) for entry in entries if entry.name in errors])
             missing.update(errors)

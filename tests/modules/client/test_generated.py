@@ -21,6 +21,7 @@ reveal_type(Client().lock("name").acquire(timeout=1))
 reveal_type(AsyncClient().lock("name").token)
 raftkv.Clinet
 Client().incr("key", "1")
+Client().set_many({"text": "1", "bytes": b"2"})
 """
 EDITOR = """
 import jedi

@@ -169,6 +169,9 @@ def test_cache_has_djangos_interface(cache, client):
     cache.delete_many(map(str, range(2, 300)))
     assert cache.get_many(["1", "2", "none"]) == {"1": 1, "none": None}
     assert (cache.touch("1", 0), cache.touch("1"), cache.delete("0"), cache.delete("0")) == (True, False, True, False)
+    with pytest.raises(ValueError, match="ttl must be"):
+        cache.set_many({"new": 2}, float("nan"))
+    assert cache.get("new") == {1}
     cache.set("new", 2, 0)
     cache.set_many({"none": 2}, -1)
     assert not cache.get_many(["new", "none"])

@@ -23,7 +23,7 @@ def test_each_key_gets_the_time_to_live(client, key):
 
 def test_large_values_are_stored_unless_one_exceeds_the_limit(client, key):
     items = {f"{key}/{number}": bytes([number]) * (1 << 20) for number in range(4)}
-    with pytest.raises(OutcomeUnknown, match="at most 1048576") as caught:
+    with pytest.raises(OutcomeUnknown, match=f"at most 1048576.*key is '{key}'") as caught:
         client.set_many({key: bytes(2 << 20), **items})
     assert ([*caught.value.refused], caught.value.unknown) == ([key], {})
     assert client.get_many([key, *items]) == [None, *items.values()]

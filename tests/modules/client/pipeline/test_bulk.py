@@ -67,6 +67,28 @@ def test_wrong_argument_stores_nothing(client, items):
     assert client.keys() == []
 
 
+@pytest.mark.parametrize("form", [dict, iter])
+def test_invalid_item_is_named_and_all_keys_are_refused(client, form):
+    items = [("a", "1"), ("b", None), ("c", "\udc80"), (4, "4"), ("e", "5")]
+    with pytest.raises(WrongType, match=r"not NoneType.*key is 'b'; no key was stored") as caught:
+        client.set_many(form(items))
+    refused = pickle.loads(pickle.dumps(caught.value)).refused
+    assert [*refused] == ["a", "b", "c", 4, "e"]
+    assert [key for key, error in refused.items() if error.code == "INVALID_ARGUMENT"] == ["b", "c", 4]
+    with pytest.raises(WrongValue, match=r"ttl must be.*no key was stored") as caught:
+        client.set_many(form(items), ttl=0)
+    assert [*caught.value.refused] == [*refused]
+    assert client.keys() == []
+
+
+def test_invalid_value_of_a_view_is_named_and_all_keys_are_refused(client):
+    with pytest.raises(WrongType, match=r"\(encode, decode\); the first such key is 'b'; no key was stored") as caught:
+        client.view("view/").update(a=1, b={2}, c=3)
+    assert [*caught.value.refused] == ["a", "b", "c"]
+    assert type(caught.value.__cause__) is TypeError
+    assert client.keys() == []
+
+
 @pytest.mark.parametrize("ttl", [None, 60])
 @pytest.mark.parametrize("indexed_keys", [10, 10_000])
 async def test_it_keeps_its_place_and_later_reads_see_it(cluster, monkeypatch, ttl, indexed_keys):
@@ -174,6 +196,7 @@ async def test_cancelled_write_sends_no_more_and_holds_up_nothing(cluster):
         assert not client._driver.unfinished_calls()
 
 
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")  # interrupted before it was handed over
 def test_interrupted_write_never_overtakes_a_later_one(cluster, client):
     cluster.max_operations = 3
     rng, keys = random.Random(1), [*"abcdefgh"]
