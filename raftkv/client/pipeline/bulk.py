@@ -7,8 +7,8 @@ queue, no I/O step takes long, and the parts are numbered, repeated and refused 
 Each method that changes the call may be interrupted and repeated (interrupts.py).
 """
 
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
 
 from raftkv.client.errors import Error, partly_done
 from raftkv.client.failures import is_lock_lost
@@ -16,6 +16,20 @@ from raftkv.client.pipeline.calls import PENDING, PendingCall
 
 type Write = tuple[int, bytes, bytes, bytes]
 """The code, key, value and third field of an `Operation`."""
+
+_STEP_WRITES: Final = 10_000
+_STEP_BYTES: Final = 4 << 20
+
+
+def in_steps(writes: Sequence[Write]) -> Iterator[Sequence[Write]]:
+    """Split the writes into bulk writes that are short enough for the client's other calls to wait for one."""
+    start = size = 0
+    for position, (_, key, value, _) in enumerate(writes):
+        if position - start == _STEP_WRITES or size >= _STEP_BYTES:
+            yield writes[start:position]
+            start, size = position, 0
+        size += len(key) + len(value)
+    yield writes[start:]
 
 
 class BulkCall(PendingCall):
@@ -58,6 +72,17 @@ class BulkCall(PendingCall):
             order += 1
         self.parts += parts
         return parts
+
+    def postpone(self, deadline: float) -> None:
+        """Restart the timeout of the call, and of its parts."""
+        self.deadline = deadline
+        for part in self.parts:
+            part.deadline = deadline
+
+    def holds_up(self, call: PendingCall) -> bool:
+        """Whether a late call has waited behind this one, while the leader went on responding."""
+        is_behind = self.outcome is PENDING and self.order < call.order and not call.was_sent
+        return is_behind and bool(self._outcomes) and self.deadline > call.deadline
 
     def collect(self) -> bool:
         """Replace the leading parts that have ended by their outcomes, to free memory. Returns whether all writes have

@@ -10,15 +10,25 @@ from dataclasses import replace
 import grpc
 import pytest
 
-from raftkv import AsyncClient, Client, NotApplied, OutcomeUnknown, WrongType, WrongValue
-from raftkv.client.pipeline import session
+from raftkv import AsyncClient, Client, Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
+from raftkv.client.pipeline import bulk, session
 from raftkv.client.pipeline.bulk import BulkCall
-from raftkv.client.pipeline.calls import PENDING
+from raftkv.client.pipeline.calls import PENDING, PendingCall
 from raftkv.client.pipeline.session import MAX_BYTES, MAX_CALLS, ClientSession
 from raftkv.common.protocol.operations import Code
 from raftkv.wire.raft_pb2 import ClientRequest
 from tests.modules.client.pipeline.together import LONG
-from tests.support.fake_cluster import FakeCluster, doubtful, hang, lose_reply, lose_request, refuse, respond, wait_for
+from tests.support.fake_cluster import (
+    FakeCluster,
+    doubtful,
+    hang,
+    lose_reply,
+    lose_request,
+    refuse,
+    respond,
+    then,
+    wait_for,
+)
 from tests.support.interrupts import Interrupted, at_line, interrupt
 from tests.support.state_driver import SETTINGS, Driver
 
@@ -177,6 +187,77 @@ def test_timeout_begins_again_with_each_response(cluster):
         assert own.late_calls(now) == []
     assert now > 20
     assert not any(call.outcomes(None))
+
+
+def slow_session(cluster, calls, seconds):
+    """Run the calls in a session whose timeout is 10 s, where a batch of writes takes `seconds`. Returns for each late
+    call whether a bulk write has held it up."""
+    now, own, sent, late = 0.0, ClientSession(10, lambda: now), [], []
+    own.connect("leader")
+    for call in calls:
+        own.submit(call)
+    while sent := sent + own.next_requests(now):
+        request = ClientRequest.FromString(sent.pop(0))
+        now += seconds if own.id and request.batch else 0
+        for call in own.late_calls(now):
+            late.append(any(each.holds_up(call) for each in own.bulks))
+            own.fail(call, "DEADLINE_EXCEEDED", "late")
+        own.receive(cluster.carry_out(cluster.leader, request), now)
+    return late
+
+
+def bulk_of(requests):
+    return BulkCall([(Code.SET, b"k", b"", b"")] * requests * MAX_CALLS, 10, MAX_BYTES)
+
+
+def test_each_response_restarts_the_timeout_of_the_writes_in_flight(cluster):
+    assert slow_session(cluster, [call := bulk_of(8)], seconds=6) == []
+    assert not any(call.outcomes(None))
+
+
+def test_timeout_of_a_bulk_write_restarts_while_it_waits_behind_another(cluster):
+    assert slow_session(cluster, [bulk_of(20), second := bulk_of(1)], seconds=1) == []
+    assert second.outcomes(None) == [None] * MAX_CALLS
+
+
+@pytest.mark.parametrize(("seconds", "is_held_up"), [(1, True), (11, False)])
+def test_bulk_write_is_blamed_for_a_late_write_only_while_the_leader_responds(cluster, seconds, is_held_up):
+    late = slow_session(cluster, [bulk_of(20), PendingCall(Code.SET, b"late", b"", b"", 10)], seconds)
+    assert late[-1] is is_held_up
+
+
+@pytest.mark.parametrize("limit", [{"_STEP_WRITES": 500}, {"_STEP_BYTES": 6000}])
+@pytest.mark.parametrize("of_view", [False, True])
+def test_write_of_another_thread_passes_between_the_steps(cluster, client, monkeypatch, limit, of_view):
+    for name, value in limit.items():
+        monkeypatch.setattr(bulk, name, value)
+    client.set("connected", "")
+    other = []
+    cluster.next_calls(then(lambda: other.append(client.set_async("other", "")), respond))
+    (client.view("").update if of_view else client.set_many)(ITEMS)
+    other[0].result()
+    keys = sent_keys(cluster)
+    assert keys.index("other") < keys.index(LAST)
+    assert [key for key in keys if key in ITEMS] == [*ITEMS]
+
+
+async def test_later_write_of_a_task_passes_a_view_s_update_but_not_set_many(cluster, monkeypatch):
+    monkeypatch.setattr(bulk, "_STEP_WRITES", 500)
+    async with AsyncClient(cluster.addresses, LONG) as client:
+        await asyncio.gather(client.set_many(ITEMS), client.set(LAST, "after"))
+        assert await client.get(LAST) == b"after"
+        await asyncio.gather(client.view("").update(ITEMS), client.set("other", ""))
+        assert sent_keys(cluster)[-1] == LAST
+
+
+def test_step_that_times_out_is_the_last_one(cluster, monkeypatch):
+    monkeypatch.setattr(bulk, "_STEP_WRITES", 500)
+    cluster.next_calls(respond, *[hang] * 50)  # the first request opens the session
+    with Client(cluster.addresses, 0.5) as client, pytest.raises(Error) as caught:
+        client.set_many(ITEMS)
+    assert [*caught.value.unknown, *caught.value.refused] == [*ITEMS]
+    assert [*caught.value.unknown] in ([], [*ITEMS][:500])
+    assert not {*sent_keys(cluster)} & {*caught.value.refused}
 
 
 async def test_cancelled_write_sends_no_more_and_holds_up_nothing(cluster):
