@@ -6,6 +6,8 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 _PIECE: Final = 1000
+"""Changing this needs a new version of the state machine. If a transaction deletes a queue and also writes one of its
+keys, the size of the pieces decides whether that key stays."""
 
 
 def let_others_run() -> None:
