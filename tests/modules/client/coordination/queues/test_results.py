@@ -194,13 +194,14 @@ def test_id_that_has_failed_twice_shows_the_later_failure(queue):
 
 @pytest.mark.parametrize("ending", ["acknowledged", "cancelled"])
 def test_wait_does_not_take_an_earlier_failure_for_the_end_of_its_job(client, name, begin_wait, monkeypatch, ending):
-    def note_event(feed):
-        events.append(pop(feed))
-        return events[-1]
+    def note_events(feed):
+        popped = pop_all(feed)
+        events.extend(popped)
+        return popped
 
     events = []
-    pop = Feed.pop
-    monkeypatch.setattr(Feed, "pop", note_event)
+    pop_all = Feed.pop_all
+    monkeypatch.setattr(Feed, "pop_all", note_events)
     queue = client.queue(name)
     queue.put(1, id="a")
     queue.take().fail("first")
