@@ -12,6 +12,7 @@ from annotationlib import Format, get_annotations
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
 from runpy import run_path
 
@@ -43,12 +44,23 @@ def repository(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return clone
 
 
+@pytest.fixture(scope="module", params=["plain", pytest.param("compiled", marks=slow_test)])
+def build(request: pytest.FixtureRequest) -> str:
+    return request.param
+
+
 @pytest.fixture(scope="module")
-def distributions(repository: Path, tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
-    """The source distribution, and the wheel that is built from it, with compiled modules."""
+def distributions(build: str, repository: Path, tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
+    """The source distribution, and the wheel that is built from it."""
+    return build_once(build, repository, tmp_path_factory)
+
+
+@cache  # pytest may return to a parameter after it has used the other one
+def build_once(build: str, repository: Path, tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
     directory = tmp_path_factory.mktemp("distributions")
     command = [sys.executable, "-m", "build", "--outdir", str(directory), str(repository)]
-    done = run(command, directory, SECONDS, env={**os.environ, "RAFTKV_COMPILE": "yes", "RAFTKV_OPTIMIZE": "0"})
+    settings = {"RAFTKV_COMPILE": "yes" if build == "compiled" else "no", "RAFTKV_OPTIMIZE": "0"}
+    done = run(command, directory, SECONDS, env=os.environ | settings)
     assert done.status == 0, done.stdout + done.stderr
     (source,), (wheel,) = directory.glob("*.tar.gz"), directory.glob("*.whl")
     return source, wheel
@@ -210,15 +222,32 @@ def test_installing_puts_one_name_into_site_packages(environment: Environment) -
     assert {path.split("/")[0] for path in installed if path not in programs} == {"raftkv", metadata.name}
 
 
-def test_version_says_whether_the_package_is_compiled(environments: dict[str, Environment], tmp_path: Path) -> None:
+def test_version_says_whether_the_package_is_compiled(
+    build: str, environments: dict[str, Environment], tmp_path: Path
+) -> None:
     said = {
         origin: run([str(each.programs / "raftkv"), "--version"], tmp_path).stdout
         for origin, each in environments.items()
     }
-    assert said == {"git": f"{raftkv.__version__}\n", "wheel": f"{raftkv.__version__} (compiled)\n"}
+    suffix = " (compiled)" if build == "compiled" else ""
+    assert said == {"git": f"{raftkv.__version__}\n", "wheel": f"{raftkv.__version__}{suffix}\n"}
+
+
+def test_mypyc_translates_the_modules_to_c(tmp_path: Path) -> None:
+    """A change of the source may break this step of a compiled build. The C compiler takes minutes, so it is faked."""
+    compiler = tmp_path / "cc"
+    compiler.write_text('#!/bin/sh\nuntil [ "$1" = -o ]; do shift || exit; done\ntouch "$2"\n')
+    compiler.chmod(0o755)
+    command = [sys.executable, "-m", "pip", "wheel", "--no-deps", str(files_that_docker_gets(tmp_path))]
+    done = run(command, tmp_path, SECONDS, env=os.environ | {"RAFTKV_COMPILE": "yes", "CC": str(compiler)})
+    assert done.status == 0, done.stdout + done.stderr
+    [built] = tmp_path.glob("*.whl")
+    with zipfile.ZipFile(built) as files:
+        assert any(re.fullmatch(r"raftkv/core/raft/core\..*\.so", name) for name in files.namelist())
 
 
 @long_test
+@pytest.mark.parametrize("build", ["compiled"], indirect=True)
 def test_compiled_modules_pass_the_tests(wheel: Path, tmp_path: Path) -> None:
     """A selection: scripts/test_compiled.sh runs more."""
     copy = copy_project(tmp_path / "copy")
