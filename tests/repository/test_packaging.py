@@ -12,7 +12,6 @@ from annotationlib import Format, get_annotations
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from functools import cache
 from pathlib import Path
 from runpy import run_path
 
@@ -50,18 +49,14 @@ def build(request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture(scope="module")
-def distributions(build: str, repository: Path, tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
+def distributions(build: str, repository: Path) -> tuple[Path, Path]:
     """The source distribution, and the wheel that is built from it."""
-    return build_once(build, repository, tmp_path_factory)
-
-
-@cache  # pytest may return to a parameter after it has used the other one
-def build_once(build: str, repository: Path, tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
-    directory = tmp_path_factory.mktemp("distributions")
-    command = [sys.executable, "-m", "build", "--outdir", str(directory), str(repository)]
-    settings = {"RAFTKV_COMPILE": "yes" if build == "compiled" else "no", "RAFTKV_OPTIMIZE": "0"}
-    done = run(command, directory, SECONDS, env=os.environ | settings)
-    assert done.status == 0, done.stdout + done.stderr
+    directory = repository.parent / build
+    if not any(directory.glob("*.whl")):  # pytest may return to this build after it has used the other one
+        command = [sys.executable, "-m", "build", "--outdir", str(directory), str(repository)]
+        settings = {"RAFTKV_COMPILE": "yes" if build == "compiled" else "no", "RAFTKV_OPTIMIZE": "0"}
+        done = run(command, repository.parent, SECONDS, env=os.environ | settings)
+        assert done.status == 0, done.stdout + done.stderr
     (source,), (wheel,) = directory.glob("*.tar.gz"), directory.glob("*.whl")
     return source, wheel
 
