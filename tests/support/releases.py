@@ -30,7 +30,7 @@ LAST_RELEASE = RELEASES["2.0.0"]
 """The only release whose nodes and programs must work with this version. Of the others, only the data must."""
 FIRST_RELEASES = ["1323f259ac87", "bc0742b1ed42"]
 """Two earlier releases that were also called 0.1.0, each with formats of its own."""
-FROZEN_MACHINES = {8: "bc5b2ae89efc", 9: "9ffadf2e1d0d", 10: "69e10ffb7c1d", 11: "75ad5faa2018"}
+FROZEN_MACHINES = {8: "bc5b2ae89efc", 9: "9ffadf2e1d0d", 10: "69e10ffb7c1d", 11: "75ad5faa2018", 12: "3e4a914e9e60"}
 """For each version of the state machine, the commit since which its operations must not change."""
 COMMITS = [*dict.fromkeys([*FIRST_RELEASES, *RELEASES.values(), *FROZEN_MACHINES.values()])]
 """All commits that tests may run."""
