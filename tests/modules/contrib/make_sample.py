@@ -1,7 +1,7 @@
 """Makes a sample of the keys that clients write: `python -m tests.modules.contrib.make_sample VERSION`.
 
-It writes samples/keys-VERSION.json. `work` sets a job aside, and `cron`, Celery beat and `every` each run once. The
-wall clocks of the schedules show a minute before DUE, and then DUE.
+It writes samples/keys-VERSION.json. `work` sets a job aside, and keeps the result of another in a queue with a limit.
+`cron`, Celery beat and `every` each run once. The wall clocks of the schedules show a minute before DUE, and then DUE.
 """
 
 import json
@@ -41,6 +41,18 @@ def fail_job(client):
         patch.object(failure_records, "time", **{"time.return_value": DUE.timestamp() + 0.25}),
     ):
         queue.work(fail, stop=stop)
+
+
+def finish_job(client):
+    def deliver(job):
+        stop.set()
+        return {"status": 200, "to": "Zoë"}
+
+    stop = threading.Event()
+    queue = client.queue("hooks", keep=3600)
+    queue.set_limits(running=1)
+    queue.put("hello", id="welcome")
+    queue.work(deliver, stop=stop)
 
 
 def run_cron(client):
@@ -91,13 +103,14 @@ def main(version):
         patch.object(schedule_recorder, "time", **{"time.return_value": DUE.timestamp()}),
     ):
         fail_job(client)
+        finish_job(client)
         run_cron(client)
         run_beat(f"raftkv://{cluster.nodes[0].address}")
         run_every(client)
         sample = {
             each.key.decode(): {"value": each.value.decode(), "created_revision": each.created_revision}
             for each in client.range()
-            if each.key.startswith((b"mail/", b"nightly/", b"celery/beat/", b"poll/"))
+            if each.key.startswith((b"mail/", b"hooks/", b"nightly/", b"celery/beat/", b"poll/"))
         }
     (SAMPLES / f"keys-{version}.json").write_text(json.dumps(sample, indent=2) + "\n")
 

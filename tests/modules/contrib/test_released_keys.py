@@ -1,4 +1,4 @@
-"""The keys of schedules and failed jobs that a release has written are honoured. make_sample.py makes the samples.
+"""The keys of schedules and queues that a release has written are honoured. make_sample.py makes the samples.
 
 The keys are loaded without their times to live, and the schedules get their own clocks, so the date plays no part.
 """
@@ -19,7 +19,7 @@ from tests.modules.contrib.make_sample import DUE, MINUTE, SAMPLES
 DAY = timedelta(days=1)
 
 
-@pytest.fixture(params=["1.8.0", "1.9.0", "2.0.0"])
+@pytest.fixture(params=["1.8.0", "1.9.0", "2.0.0", "3.0.0"])
 def sample(request):
     return json.loads((SAMPLES / f"keys-{request.param}.json").read_text())
 
@@ -58,7 +58,7 @@ def test_cron_repeats_no_claimed_run_and_makes_up_a_missed_one(process, client, 
     assert client.get("nightly/.start/tick")[:32] == b"%016x%016x" % (int((DUE - MINUTE).timestamp()), late)
 
 
-@pytest.mark.parametrize("sample", ["1.9.0", "2.0.0"], indirect=True)
+@pytest.mark.parametrize("sample", ["1.9.0", "2.0.0", "3.0.0"], indirect=True)
 def test_changed_cron_makes_up_no_run(process):  # noqa: F811
     assert process((DUE + 31 * MINUTE).timestamp(), expression="30 3 * * *", timezone="Europe/Berlin") == []
 
@@ -83,7 +83,22 @@ def test_failed_job_has_its_record(client):
     assert client.queue("mail").failure("welcome") == expected
 
 
-@pytest.mark.parametrize("sample", ["1.9.0", "2.0.0"], indirect=True)
+@pytest.mark.parametrize("sample", ["3.0.0"], indirect=True)
+def test_finished_job_has_its_result(client):
+    status = client.queue("hooks").wait("welcome", 10)
+    assert (status.state, status.attempts, status.result) == ("done", 1, {"status": 200, "to": "Zoë"})
+
+
+@pytest.mark.parametrize("sample", ["3.0.0"], indirect=True)
+def test_queue_keeps_its_limit(client):
+    queue = client.queue("hooks")
+    queue.put("first")
+    queue.put("second")
+    with queue.take(timeout=10):
+        assert queue.take(timeout=0) is None
+
+
+@pytest.mark.parametrize("sample", ["1.9.0", "2.0.0", "3.0.0"], indirect=True)
 def test_schedules_have_their_records(client):
     beat, nightly, poll = client.schedules()
     assert (beat.name, beat.kind, beat.timezone, beat.last_run.task) == (
