@@ -25,6 +25,7 @@ from typing import Final, Protocol
 
 from raftkv.client.keys.transactions import has_writes
 from raftkv.common.protocol.guards import encode_guard, encode_hold
+from raftkv.common.protocol.key_ranges import quoted
 from raftkv.common.protocol.operations import OPERATIONS, Code, Needs
 from raftkv.common.protocol.requests import RequestKind
 
@@ -46,6 +47,9 @@ class HeldLease(Protocol):
 
 class HeldTicket(Protocol):
     """A `Ticket` (coordination/holds/tickets.py) that has been acquired."""
+
+    @property
+    def name(self) -> bytes: ...
 
     @property
     def key(self) -> bytes: ...
@@ -83,6 +87,11 @@ class Guard:
             if ticket.is_invalid():
                 return True
         return False
+
+    def lost_names(self) -> str:
+        """Name the lost locks for an error. If the client knows of no loss yet, name all that may be lost."""
+        lost = [ticket for ticket in self.tickets if ticket.is_invalid()]
+        return (" and " if lost else " or ").join(dict.fromkeys(quoted(each.name) for each in lost or self.tickets))
 
     def note_refusal(self) -> None:
         """Report the loss after the cluster has refused a write. With several tickets, the refusal does not say which
@@ -200,6 +209,11 @@ class Scope:
         if guard is None or guard.tickets != tickets:
             guard = self._guard = Guard(tickets)
         return guard
+
+    def lost_guard(self, store: object) -> Guard | None:
+        """Return the guard for the writes of the client with this store, if the client knows that it is lost."""
+        guard = self.guard_of(store, Code.DELETE, b"", b"")
+        return guard if guard is not None and guard.is_invalid() else None
 
 
 SCOPE: Final[ContextVar[Scope | None]] = ContextVar("raftkv_scope", default=None)

@@ -22,6 +22,7 @@ from raftkv.client.coordination.queues.crashes import CrashMarker
 from raftkv.client.coordination.queues.job_log import LOG, log_fields
 from raftkv.client.coordination.queues.job_ticket import ack_and_take
 from raftkv.client.coordination.queues.jobs import AsyncJob, Jobs
+from raftkv.client.coordination.queues.lost_locks import raise_if_lost, stop_at_loss
 from raftkv.client.coordination.queues.options import retry_delay
 from raftkv.client.coordination.queues.quarantine import Quarantine
 from raftkv.client.errors import Error, NotHeld
@@ -58,7 +59,7 @@ class Engine[V]:
     ) -> None:
         self._jobs = jobs
         self._store = jobs.renewer.store
-        self._stop = stop
+        self._stop = stop_at_loss(self._store, stop)
         self._through_outages = through_outages
         self._on_lost = on_lost
         self._on_refusal = on_refusal
@@ -70,7 +71,8 @@ class Engine[V]:
     # ---- taking ------------------------------------------------------------------------------------------------------
 
     async def next_job(self, prefetch: int, max_attempts: int) -> AsyncJob[V] | None:
-        """Return the next job for a work loop, or None after `stop`. The loop must have settled the previous job."""
+        """Return the next job for a work loop, or None after `stop`. Raises NotHeld if a lock around the loop is lost.
+        The loop must have settled the previous job."""
         while not self._is_stopped():
             if job := self.batch.next_job():
                 marker = CrashMarker(self._jobs.renewer, job.ticket, max_attempts)
@@ -81,6 +83,7 @@ class Engine[V]:
             if prefetch > 1 and self.batch.separate_retries():
                 await self._await_settled()
         await self._replace_batch(0)
+        raise_if_lost(self._stop)
         return None
 
     async def refill(self, count: int) -> None:
