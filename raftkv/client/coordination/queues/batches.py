@@ -44,6 +44,8 @@ class Batch[V]:
         """All jobs, from before they are taken, so that the loop finds each of them after an interrupt."""
         self.waiting: deque[AsyncJob[V]] = deque()
         self.finished: deque[AsyncJob[V]] = deque()
+        self.first_returned: AsyncJob[V] | None = None
+        """Of the jobs that `separate_retries` has returned, the one that was taken first."""
         self._size = 0
         """The number of jobs that were waiting when the first one started, including that one."""
         self._started = 0
@@ -57,7 +59,8 @@ class Batch[V]:
         if position is not None:
             self._has_retry = position == 0
             while len(self.waiting) > max(position, 1):
-                self.waiting.pop().give_back()
+                self.first_returned = self.waiting.pop()
+                self.first_returned.give_back()
         return position is not None
 
     def next_job(self) -> AsyncJob[V] | None:

@@ -82,6 +82,8 @@ class Engine[V]:
             await self.refill(self.batch.next_size(prefetch))
             if prefetch > 1 and self.batch.separate_retries():
                 await self._await_settled()
+                if returned := self.batch.first_returned:  # else each batch could return the same job of a group
+                    self._jobs.selector.repeat_turn(returned.ticket.take_operation)
         await self._replace_batch(0)
         raise_if_lost(self._stop)
         return None

@@ -68,6 +68,8 @@ class JobTicket(Ticket):
 
     _is_for_job = True
     job = _NO_JOB
+    take_operation: tuple[Any, ...] = ()
+    """The latest operation with which this ticket has asked for a job."""
     quarantine: Gate | None = None
     on_refusal: Callable[[Error], bool] | None = None
     """A hook for the adapters. It gets the error if the write that settles a job is refused for lack of a login or a
@@ -115,7 +117,8 @@ class JobTicket(Ticket):
     # ---- taking ------------------------------------------------------------------------------------------------------
 
     def _attaching(self, lease: int, ttl: int = 0, process: bytes = b"") -> tuple[Any, ...]:
-        return self._jobs.selector.take(lease, ttl, self._jobs.max_attempts, process)
+        self.take_operation = self._jobs.selector.take(lease, ttl, self._jobs.max_attempts, process)
+        return self.take_operation
 
     async def _take(self, waiter: Waiter, waits: bool) -> bool:
         while not self._jobs.seems_empty or await self._has_job(waiter, waits):

@@ -24,9 +24,10 @@ class QueueSelector(Protocol):
         """Split the result of `take` into the name of the job's queue, and the job with its plain id."""
 
     def note_started(self, queue: bytes) -> None:
-        """Note that a job of this queue has begun. A job that is only prefetched does not advance the round-robin
-        order.
-        """
+        """Note that a job of this queue has begun. In a group by prefix, only this advances the round-robin order."""
+
+    def repeat_turn(self, take: tuple[Any, ...]) -> None:
+        """Continue the round-robin order at this result of `take`, whose job was returned before it began."""
 
     def returns(self, lease: int) -> list[tuple[Any, ...]]:
         """Return the operations that give back whichever job the lease has taken, without counting the attempt."""
@@ -56,6 +57,10 @@ class NamedQueues:
     def note_started(self, queue: bytes) -> None:
         pass
 
+    def repeat_turn(self, take: tuple[Any, ...]) -> None:
+        if isinstance(take, ops.TakeAnyJob) and take.turn:
+            self._turns = itertools.count(take.turn)
+
     def returns(self, lease: int) -> list[tuple[Any, ...]]:
         return [ops.ReturnJob(name, lease) for name in self._names]
 
@@ -81,6 +86,9 @@ class QueuesByPrefix:
 
     def note_started(self, queue: bytes) -> None:
         self._last_served = queue
+
+    def repeat_turn(self, take: tuple[Any, ...]) -> None:
+        pass
 
     def returns(self, lease: int) -> list[tuple[Any, ...]]:
         return [ops.ReturnJobByPrefix(self.name, lease)]

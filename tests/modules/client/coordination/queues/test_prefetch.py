@@ -251,6 +251,23 @@ def test_job_on_a_later_attempt_is_held_alone(work, client, name, queue, patient
     assert [value for value, held in beside.items() if ids[retried] in held] == [retried]
 
 
+@pytest.mark.parametrize("prefetch", [2, 16])
+@pytest.mark.parametrize(("count", "retried"), [(2, 0), (2, 1), (3, 0), (3, 1), (3, 2), (4, 2), (4, 3)])
+@pytest.mark.parametrize("by", ["names", "prefix"])
+def test_queue_of_a_group_keeps_its_turn_for_a_retried_job(client, name, patient, by, count, retried, prefetch):
+    names = [f"{name}/{number}" for number in range(count)]
+    for each in names:
+        filled(client, each, 8)
+    for job in [client.queue(names[retried]).take() for _ in range(2)]:
+        job.release(count_attempt=job.value == 1)
+    served = []
+    handler = Handler(4 * count, lambda job: served.append(job.queue.decode()))
+    group = client.queue_group(names) if by == "names" else client.queue_group(prefix=f"{name}/")
+    group.work(handler, stop=handler.stop, prefetch=prefetch)
+    assert (1, 2) in handler.seen
+    assert sorted(served) == sorted(4 * names)
+
+
 @pytest.mark.parametrize(
     ("prefetch", "error"), [(0, WrongValue), (1001, WrongValue), (True, WrongType), ("8", WrongType)]
 )
