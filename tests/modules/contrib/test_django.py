@@ -30,7 +30,7 @@ from django.urls import ResolverMatch
 from django.utils import timezone
 from django.views.debug import ExceptionReporter
 
-from raftkv import Error, OutcomeUnknown
+from raftkv import AsyncClient, Error, OutcomeUnknown
 from raftkv.contrib.django import Cache, sessions
 from raftkv.testing import RaftCluster
 from raftkv.tools.doctor.diagnosis import diagnose
@@ -566,6 +566,46 @@ def test_task_that_the_worker_does_not_know_is_set_aside_and_runs_after_a_retry(
     assert queue.retry(result.id)
     work_once()
     assert finished(result).return_value == "aa"
+
+
+async def discard_with_asyncio(url, name, id):
+    async with AsyncClient(url) as client:
+        await client.queue(name).failed.delete(id)
+
+
+DISCARDS = {
+    "del": lambda client, url, name, id: client.queue(name).failed.__delitem__(id),
+    "clear": lambda client, url, name, id: client.queue(name).failed.clear(),
+    "asyncio": lambda client, url, name, id: asyncio.run(discard_with_asyncio(url, name, id)),
+}
+
+
+@pytest.mark.parametrize("discard", DISCARDS)
+def test_discarding_a_task_that_was_set_aside_deletes_its_record(jobs, client, url, prefix, monkeypatch, discard):
+    discarded, waiting = [jobs.repeat.enqueue("a", 2) for _ in range(2)]
+    with monkeypatch.context() as older:
+        older.delattr(jobs, "repeat")
+        discarded.task.get_backend().work("default", stop := threading.Event(), stop.set)
+    DISCARDS[discard](client, url, f"{prefix}queues/default", discarded.id)
+    assert client.keys(f"{prefix}results/") == [f"{prefix}results/{waiting.id}".encode()]
+
+
+@pytest.mark.parametrize("case", ["put again", "finished", "other data", "other JSON", "other queue"])
+def test_discarding_keeps_what_is_not_the_record_of_an_abandoned_task(jobs, client, prefix, case):
+    id, queue = jobs.repeat.enqueue("a", 2).id, client.queue(f"{prefix}queues/default", "text")
+    queue.take().fail("unknown")
+    record = client.get(key := f"{prefix}results/{id}")
+    value = {
+        "finished": record.replace(b'"finished_at": null', b'"finished_at": "2026-01-01T00:00:00"'),
+        "other data": b"\xff",
+        "other JSON": b"[1]",
+        "other queue": record.replace(b'"default"', b'"mails"'),
+    }.get(case, record)
+    client.set(key, value)
+    if case == "put again":
+        queue.put("path", id=id)
+    queue.failed.clear()
+    assert client.get(key) == value
 
 
 @slow_test

@@ -13,6 +13,7 @@ from itertools import batched
 from typing import Any, Final
 
 from raftkv.client.coordination.queues.celery_pieces import deleting_pieces
+from raftkv.client.coordination.queues.django_records import delete_task_records
 from raftkv.client.coordination.queues.failure_records import delete_records
 from raftkv.client.errors import NotApplied
 from raftkv.client.keys.scan import KeyScan
@@ -75,7 +76,7 @@ async def discard_jobs(store: RemoteStore, name: bytes, ids: Sequence[bytes]) ->
 async def _discard_jobs(store: RemoteStore, name: bytes, ids: Sequence[bytes]) -> int:
     async def discard(ids: Sequence[bytes]) -> int:
         count = await delete_jobs(ids)
-        await delete_records(store, name, ids)
+        await clean_up_discarded(store, name, ids)
         return count
 
     async def delete_jobs(ids: Sequence[bytes]) -> int:
@@ -93,6 +94,12 @@ async def _discard_jobs(store: RemoteStore, name: bytes, ids: Sequence[bytes]) -
 
     own = [id for id in dict.fromkeys(ids) if is_failed_job(name, name + FAILED + id)]
     return sum(await store.gather(map(discard, batched(own, GROUP))))
+
+
+async def clean_up_discarded(store: RemoteStore, name: bytes, ids: Sequence[bytes]) -> None:
+    """Delete the records of a few failed jobs that have been discarded. Raises no Error."""
+    await delete_records(store, name, ids)
+    await delete_task_records(store, name, ids)
 
 
 async def _remove_pages(

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from raftkv.client.arguments import Seconds, as_bytes, check_type, checked_ttl, checked_wait
 from raftkv.client.coordination.holds.leases import LeaseRenewer
-from raftkv.client.coordination.queues.cancellation import cancel_all, cancel_job, discard_failed
+from raftkv.client.coordination.queues.cancellation import cancel_all, cancel_job, clean_up_discarded, discard_failed
 from raftkv.client.coordination.queues.celery_pieces import delete_pieces, deleting_pieces, large_messages
 from raftkv.client.coordination.queues.consumers import AsyncConsumer, Consumer
 from raftkv.client.coordination.queues.failure_records import JobFailure, delete_records, read_record
@@ -307,7 +307,7 @@ class _AsyncFailedJobs[V](AsyncView[V]):
         ids = [_id_bytes(key)]
         async with deleting_pieces(store, self._name, FAILED, ids):
             if existed := await super().delete(key):
-                await delete_records(store, self._name, ids)
+                await clean_up_discarded(store, self._name, ids)
         return existed
 
     async def pop(self, key: str, *default: Any, **options: Any) -> Any:
@@ -332,18 +332,16 @@ class _FailedJobs[V](View[V]):
         name = self._name
         large = self._portal.call(large_messages(store, name, FAILED, [_id_bytes(key)]))
         super().__delitem__(key)
-        self._delete_record(key)
+        with suppress(Error):  # the client is closed
+            self._portal.call(clean_up_discarded(store, name, [_id_bytes(key)]))
         if large:
             self._portal.call(delete_pieces(store, name, large))
 
     def pop(self, key: str, *default: Any, **options: Any) -> Any:
         value = super().pop(key, *default, **options)
-        self._delete_record(key)
-        return value
-
-    def _delete_record(self, id: str) -> None:
         with suppress(Error):  # the client is closed
-            self._portal.call(delete_records(self._portal.store, self._name, [_id_bytes(id)]))
+            self._portal.call(delete_records(self._portal.store, self._name, [_id_bytes(key)]))
+        return value
 
     def clear(self) -> None:
         """Discard all failed jobs.
