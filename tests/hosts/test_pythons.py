@@ -5,7 +5,7 @@ import re
 import pytest
 
 from tests.harness.hosts.cache import PYTHON_LINK, conda_python, dependencies, offer_python_to_uv, release, this_tree
-from tests.harness.hosts.manual import commands
+from tests.harness.hosts.manual import blocks, commands
 from tests.harness.hosts.writer import Writer
 from tests.hosts.test_apply import apply, follow, gather_wheels, set_common, steps_in
 from tests.support.long_tests import long_test
@@ -86,8 +86,8 @@ def test_node_is_moved_to_the_new_python_by_hand(cluster):
     cluster.install()
     cluster.admin.run("raftkv init --profile cluster/admin")
     cluster.call("SET before kept")
-    for line in commands("upgrading.md", "Move to Python 3.15"):
-        host.run(line.replace("WHEEL", "--no-index /mnt/share/wheels/*"))
+    [recipe] = blocks("upgrading.md", "Move to Python 3.15")
+    host.run(recipe.replace("WHEEL", "--no-index /mnt/share/wheels/*"))
     assert host.run(f"readlink /proc/{cluster.processes()[0]}/exe").endswith("/python3.15\n")
     assert cluster.call("GET before") == "kept\n"
 
