@@ -90,7 +90,7 @@ HARMLESS = {
     "core/state/operations.py: EFFECTS[Code.START_JOB] fb0c6216": "refused before version 12",
     "core/state/operations.py: EFFECTS[Code.TAKE_JOB_BY_PREFIX] ca6953f9": "refused before version 12",
     "core/state/operations.py: RECALLS[Code.TAKE_JOB_BY_PREFIX] 44be71ff": "refused before version 12",
-    "core/state/operations.py: execute_batch 9c96c811": (
+    "core/state/operations.py: execute_batch 6f50ec5b": (
         "adds statistics, and a faster loop for DELETEs with the same outcome"
     ),
     "core/state/operations.py: execute_operations b6e0e43d": (
@@ -98,8 +98,9 @@ HARMLESS = {
     ),
     "core/state/store.py: Store.__init__ 60510c99": "only for statistics",
     "core/state/store.py: Store._index_if_delay 74db782e": "only the leader's proposals depend on `delays`",
-    "core/state/store.py: Store.delete_all 0dca4685": (
-        "updates the same indexes in bulk, and skips only the orphans whose keys the same range deletes"
+    "core/state/store.py: Store.delete_all b255c712": (
+        "updates the same indexes in bulk, and skips only the orphans whose keys the same range deletes; only the "
+        "faster loop for DELETEs passes `one_by_one`"
     ),
     "core/state/store.py: Store.restore_keys 82dfee07": "limits count only from LIMITS_VERSION on",
 }

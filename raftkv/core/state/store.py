@@ -382,36 +382,13 @@ class Store:
 
     def delete_each(self, keys: list[bytes]) -> list[Result]:
         """Apply a batch of DELETEs of keys outside queues. Like `set_all`, this has the outcome of applying each by its
-        effect, in two thirds of the time."""
-        records = self._records
-        results: list[Result] = []
-        deleted: list[bytes] = []
-        previous: list[bytes] = []
-        for key in keys:
-            old = records.get(key)
-            if old is None:
-                results.append(NOT_DONE)
-            else:
-                records.delete(key)
-                deleted.append(key)
-                previous.append(old)
-                results.append(DONE)
-        count = len(deleted)
-        self.state_bytes -= size_of_all(deleted, previous)
-        self._key_count -= count
-        if self.leases or self.leases.deadlines.count:
-            self.leases.detach_all([lease_of(record) for record in previous], deleted)
-        first = self.revision + 1
-        self.history.add_all(deleted, [deletion_at(revision) for revision in range(first, first + count)], previous)
-        self.index.changed += deleted
-        self.activity.deletes += count
-        if self.quotas.all:
-            self.quotas.update_all(deleted, previous, [None] * count, self.leases)
-        if self.tickets.has_any(deleted):
-            for key, record in zip(deleted, previous, strict=True):
-                self._update_indexes(key, record, None)
-        self.revision += count
-        return results
+        effect, in half the time."""
+        find = self._records.get
+        existing = {key: DONE for key in keys if find(key) is not None}
+        self.delete_all([*existing], self.revision + 1, one_by_one=True)
+        self.activity.deletes += len(existing)
+        self.revision += len(existing)
+        return [existing.pop(key, NOT_DONE) for key in keys]  # only the first DELETE of a key finds it
 
     # ---- what effects use --------------------------------------------------------------------------------------------
 
@@ -544,13 +521,15 @@ class Store:
         is_range: bool = False,
         by_quota: bool = False,
         emptied: tuple[bytes, bytes | None] | None = None,
+        one_by_one: bool = False,
     ) -> list[bytes]:
         """Delete these keys, which must all exist, and return their records.
 
         `is_range` says that the keys are a whole range, which `index.keys` has just returned. `by_quota` says that they
         are evicted, and already subtracted from their quotas. `emptied` enables a faster path for the keys of queues,
         and requires sorted keys. It is the start and the end of a range in which no key remains after this call, and
-        into which the operation writes nothing. The start may equal the end.
+        into which the operation writes nothing. The start may equal the end. With `one_by_one`, each key has a revision
+        of its own, beginning with `revision`.
         """
         deleted: list[bytes] = []
         leases = self.leases
@@ -572,7 +551,12 @@ class Store:
                 self.jobs.outcomes = self.activity.job_outcomes
             if self.quotas.all and not by_quota:
                 self.quotas.update_all(some, records, [None] * len(some), self.leases)
-            self.history.add_all(some, [deletion_at(revision)] * len(some), records)
+            if one_by_one:
+                deletions = [deletion_at(each) for each in range(revision, revision + len(some))]
+                revision += len(some)
+            else:
+                deletions = [deletion_at(revision)] * len(some)
+            self.history.add_all(some, deletions, records)
             deleted += records
         if has_deadlines:
             leases.deadlines.remove_range(keys[0], keys[-1], self.pause)
