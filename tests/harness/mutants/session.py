@@ -2,9 +2,11 @@
 
 from tests.harness.mutants.mutant import Mutant, Patch
 
+_MODULES = {"CallQueues": "call_queues", "StreamState": "stream_state"}
+
 
 def _mutant(name: str, place: str, old: str, new: str) -> Mutant:
-    module = "stream_state" if place.startswith("StreamState") else "session"
+    module = _MODULES.get(place.partition(".")[0], "session")
     patch = Patch(f"client/pipeline/{module}.py", place, old, new)
     return Mutant(name, (patch,), ("tests/modules/client/pipeline/test_session.py",))
 
@@ -25,18 +27,18 @@ SESSION = [
     _mutant(
         "a client sends new writes before those that it repeats",
         *(
-            "ClientSession._retry",
+            "CallQueues._retry",
             "queue.extendleft(sorted(calls + self._moving, key=lambda call: call.order, reverse=True))",
         ),
         "queue.extend(self._moving + calls)",
     ),
     _mutant(
         "a client repeats the writes of two requests in the wrong order",
-        *("ClientSession._retry", "call.order < last", "False"),
+        *("CallQueues._retry", "call.order < last", "False"),
     ),
     _mutant(
         "a later write overtakes one that was abandoned",
-        *("ClientSession.fail", "self._abandoned.add(call.sequence)", "pass"),
+        *("CallQueues.fail", "self._abandoned.add(call.sequence)", "pass"),
     ),
     _mutant(
         "a repeated write overtakes one that was abandoned",

@@ -11,7 +11,7 @@ import grpc
 import pytest
 
 from raftkv import AsyncClient, Client, Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
-from raftkv.client.pipeline import bulk, session
+from raftkv.client.pipeline import bulk, call_queues
 from raftkv.client.pipeline.bulk import BulkCall
 from raftkv.client.pipeline.calls import PENDING, PendingCall
 from raftkv.client.pipeline.session import MAX_BYTES, MAX_CALLS, ClientSession
@@ -54,7 +54,7 @@ async def until(condition):
 
 
 def test_keys_share_full_requests_and_do_not_count_as_waiting_calls(cluster, client, monkeypatch):
-    monkeypatch.setattr(session, "MAX_WAITING", 10)
+    monkeypatch.setattr(call_queues, "MAX_WAITING", 10)
     client.set("connected", "")
     cluster.arrived.clear()
     client.set_many(ITEMS)

@@ -12,7 +12,7 @@ from unittest.mock import Mock
 
 import pytest
 
-import raftkv.client.pipeline.session
+import raftkv.client.pipeline.call_queues
 from raftkv.client.client import Client, NotApplied, OutcomeUnknown
 from raftkv.common.protocol.operations import Code
 from tests.modules.client.pipeline.together import in_one_message, script
@@ -212,7 +212,7 @@ def test_futures_time_out_without_a_leader_or_a_response(cluster: FakeCluster, w
 def test_too_many_waiting_calls_are_refused(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch, way: type[Client]
 ) -> None:
-    monkeypatch.setattr(raftkv.client.pipeline.session, "MAX_WAITING", 10)
+    monkeypatch.setattr(raftkv.client.pipeline.call_queues, "MAX_WAITING", 10)
     cluster.elect(0)
     with way(cluster.addresses, timeout=LONG) as client:
         futures = [client.set_async("key", "") for _ in range(11)]
@@ -226,8 +226,8 @@ def test_too_many_waiting_calls_are_refused(
 @pytest.fixture
 def small_client(monkeypatch: pytest.MonkeyPatch) -> None:
     """It holds five large calls."""
-    monkeypatch.setattr(raftkv.client.pipeline.session, "MAX_WAITING_BYTES", 5000)
-    monkeypatch.setattr(raftkv.client.pipeline.session, "SMALL_BYTES", 100)
+    monkeypatch.setattr(raftkv.client.pipeline.call_queues, "MAX_WAITING_BYTES", 5000)
+    monkeypatch.setattr(raftkv.client.pipeline.call_queues, "SMALL_BYTES", 100)
 
 
 LARGE = "v" * 1000
