@@ -18,8 +18,8 @@ from typing import Any, Final
 
 from raftkv.client.discovery.cluster import Cluster
 from raftkv.client.errors import NotApplied
-from raftkv.client.pipeline.calls import PENDING, LoneCall, PendingCall
-from raftkv.client.pipeline.driver import CLOSE_S, GRACE_S, IDLE_TICK_S, LONG_TICK_S, QUIET_S, TICK_S, Driver
+from raftkv.client.pipeline.calls import GRACE_S, PENDING, LoneCall, PendingCall
+from raftkv.client.pipeline.driver import CLOSE_S, IDLE_TICK_S, LONG_TICK_S, QUIET_S, TICK_S, Driver
 from raftkv.client.pipeline.failed_writes import FailedWrites
 from raftkv.client.pipeline.futures import CallFuture, Futures
 from raftkv.client.runtime.atomics import Role
@@ -122,7 +122,7 @@ class BlockingDriver(Driver):
             if (self.io.owners or self._diverted) and not call.is_submitted:
                 driver = self.for_caller()
             has_ended = call.outcome is not PENDING or driver._wait(call, call.deadline - monotonic())
-            has_ended = has_ended or any(map(partial(driver._wait, call), GRACE_S))
+            has_ended = has_ended or any(map(partial(driver._wait, call), call.wait_times()))
         except BaseException:
             driver.abandon(call)
             raise
