@@ -7,7 +7,7 @@ events, the client begins it again where it ended, and the member sends the miss
 from collections import deque
 from collections.abc import Callable, Iterable
 from functools import partial
-from itertools import filterfalse
+from itertools import dropwhile, filterfalse
 from operator import attrgetter
 from typing import Final, Literal, NamedTuple
 
@@ -88,6 +88,10 @@ class Feed(RemoteWatcher):
         """The error with which the watch has ended."""
         self.retries_in_outage = False
         """Whether starting the watch waits through an outage, instead of failing after the client's timeout."""
+        self.is_for_mirror = False
+        """Whether the keys of a "reset" are left in `state`. An event for each would take a third longer."""
+        self.state: dict[bytes, bytes | None] | None = None
+        """The keys and values of the "reset" in `events`, until the mirror takes them."""
         self._beginning = spawn(self._begin(reads_state=with_state and not revision))
 
     @property
@@ -154,8 +158,8 @@ class Feed(RemoteWatcher):
     # ---- called by the hub -------------------------------------------------------------------------------------------
 
     def take(self, events: Iterable[kv.Event]) -> None:
-        decoded = [_event(event, self._with_previous, self._hides_tickets) for event in events]
-        self._add([event for event in decoded if event.revision >= self._first])
+        wanted = dropwhile(lambda event: event.kv.mod_revision < self._first, events)
+        self._add([_event(event, self._with_previous, self._hides_tickets) for event in wanted])
         if self._bytes > _MAX_WAITING_BYTES:
             self._hub.remove(self)
             self._is_paused = True
@@ -179,8 +183,7 @@ class Feed(RemoteWatcher):
                 found = await self._hub.read_state(
                     RangeRequest(key=self.key, range_end=self.end), self.retries_in_outage
                 )
-                items = filterfalse(is_ticket, found.kvs) if self._hides_tickets else found.kvs
-                self._add(_state(items, self.next_revision - 1))
+                self._reset(filterfalse(is_ticket, found.kvs) if self._hides_tickets else found.kvs)
                 self.next_revision = found.header.revision + 1
                 self.confirmed_at = began
             else:
@@ -194,6 +197,18 @@ class Feed(RemoteWatcher):
             self._is_paused = True
             self.cluster_id = self._hub.cluster_id
             self._resume()
+
+    def _reset(self, existing: Iterable[kv.KeyValue]) -> None:
+        """Deliver a "reset" at the revision that the watch has reached, and then the keys, sorted by revision. With
+        this order, a program that stops in the middle can begin again at the revision of its last event."""
+        reset = Event("reset", b"", None, max(self.next_revision - 1, 1))
+        items = sorted(existing, key=attrgetter("mod_revision"))
+        if self.is_for_mirror:
+            self.events.clear()  # `state` includes these changes
+            self._bytes = 0
+            self.state = {item.key: item.value for item in items}
+            items = []
+        self._add([reset, *(_new_event(("put", item.key, item.value, item.mod_revision, None)) for item in items)])
 
     def _resume(self) -> None:
         """Continue a paused watch if the reader has taken half of the buffer."""
@@ -253,12 +268,3 @@ def _event(event: kv.Event, with_previous: bool, hides_tickets: bool) -> Event:
     if event.type == _DELETE or (hides_tickets and is_ticket(item)):
         return _new_event(("delete", item.key, None, item.mod_revision, previous))
     return _new_event(("put", item.key, item.value, item.mod_revision, previous))
-
-
-def _state(items: Iterable[kv.KeyValue], revision: int) -> list[Event]:
-    """Convert the existing keys to events. The first is a "reset" at `revision`, the revision that the watch had
-    reached before. A "put" for each key follows, sorted by revision. With this order, a program that stops in the
-    middle can begin again at the revision of the last event that it has seen."""
-    puts = [_new_event(("put", item.key, item.value, item.mod_revision, None)) for item in items]
-    puts.sort(key=attrgetter("revision"))
-    return [Event("reset", b"", None, max(revision, 1)), *puts]

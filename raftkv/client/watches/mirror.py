@@ -129,6 +129,7 @@ class _Copy(Mapping[bytes, bytes]):
             if self._is_inherited():
                 keep(self)
             feed = self._next_feed = self._begin()
+            feed.is_for_mirror = True
         try:
             await feed.begun()
         except BaseException:
@@ -142,7 +143,7 @@ class _Copy(Mapping[bytes, bytes]):
 
     def _adopt(self, feed: Feed) -> None:
         self._has_pending = Signal()
-        self._apply(feed.pop_all())
+        self._take_from(feed)
         # After a fork, keep the pending changes, so that `on_change` gets the changes since the fork.
         if not self._is_inherited():
             self._pending.clear()
@@ -178,20 +179,22 @@ class _Copy(Mapping[bytes, bytes]):
     async def _follow(self, feed: Feed) -> None:
         try:
             while await feed.wait():
-                self._apply(feed.pop_all())
+                self._take_from(feed)
         except Error as error:
             if error.code != "CANCELLED":  # else the client or the mirror is closed
                 self._error = error._copy()
                 _LOG.error("a mirror has ended: %s", error)
 
-    def _apply(self, events: list[Event]) -> None:
-        is_reset = False
-        values: dict[bytes, bytes | None] = {}
+    def _take_from(self, feed: Feed) -> None:
+        state, feed.state = feed.state, None
+        self._apply(feed.pop_all(), state)
+
+    def _apply(self, events: list[Event], state: dict[bytes, bytes | None] | None = None) -> None:
+        """Apply the events, to `state` instead of the present keys if they begin with a "reset"."""
+        is_reset = state is not None
+        values = state or {}
         for kind, key, value, _, _ in events:
-            if kind == "reset":
-                is_reset = True
-                values.clear()
-            else:
+            if kind != "reset":
                 values[key] = value
         if self._on_change is not None:
             for key in [*values, *_snapshot(self._items)] if is_reset else values:
@@ -219,9 +222,8 @@ class _Copy(Mapping[bytes, bytes]):
 def _update(items: _Items, values: dict[bytes, bytes | None]) -> None:
     """Set the keys to these values in one atomic step. None deletes a key."""
     deleted = [key for key, value in values.items() if value is None]
-    replaced = sum([items.get(key) is not None for key in values])
-    changes: _Items = {None: items[None] - replaced + len(values) - len(deleted)}
-    changes.update(values.items())
+    replaced = len(items.keys() & values.keys())
+    changes: _Items = {None: items[None] - replaced + len(values) - len(deleted)} | values
     items.update(changes)
     for key in deleted:
         del items[key]
