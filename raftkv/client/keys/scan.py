@@ -6,9 +6,10 @@ client adds keys as fast as the call handles them.
 
 import sys
 from collections.abc import Awaitable, Callable
+from functools import cache, partial
 from typing import Final
 
-from raftkv.client.errors import Compacted, NotApplied
+from raftkv.client.errors import NOT_READ, Compacted, NotApplied
 from raftkv.client.failures import FailureKind, kind_of
 from raftkv.client.keys.entries import Entries, entries_of
 from raftkv.client.store import RemoteStore
@@ -143,20 +144,43 @@ class Pages:
 
 
 class EntryScan:
-    """The entries of a range at one revision, in pages that need little memory, for `Client.scan` and EXPORT."""
+    """The entries of a range at one revision, in pages that need little memory, for `Client.scan` and EXPORT.
+
+    It reads one page ahead, and decodes a page while the leader prepares the next. No call is pending between two
+    pages, since the program may pause or end the iteration there.
+    """
 
     def __init__(self, request: RangeRequest) -> None:
         self._pages = Pages(request)
+        self._ahead: RangeResponse | None = None
 
     async def next_entries(self, store: RemoteStore) -> Entries:
         """Return the next entries, or an empty list at the end."""
+        page = await self._next_page(store.range) if self._ahead is None else self._ahead
+        decode = cache(partial(entries_of, page))
+        self._ahead = await self._next_page(partial(_read_during, store, decode))
+        return decode()
+
+    async def _next_page(self, read: Read) -> RangeResponse:
         if not self._pages.has_more:
-            return Entries()
+            return RangeResponse()
         try:
-            return entries_of(await self._pages.next_page(store.range, _SCANNED_KEYS))
+            return await self._pages.next_page(read, _SCANNED_KEYS)
         except NotApplied as error:
             if error.code != "OUT_OF_RANGE":
                 raise
             revision = self._pages.revision
             text = f"the cluster no longer has revision {revision}, at which the scan began: begin another scan"
             raise Compacted(revision + 1, text) from None
+
+
+async def _read_during(store: RemoteStore, work: Callable[[], object], request: RangeRequest) -> RangeResponse:
+    """Like `store.range`, but calls `work` while the request is under way."""
+    call = store._method_call("Range", request, NOT_READ, None)
+    try:
+        await store.wait_for(call, 0)
+        work()
+    except BaseException:
+        store.abandon(call)
+        raise
+    return RangeResponse.FromString(await store.finish(call))

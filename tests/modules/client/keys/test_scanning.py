@@ -23,15 +23,20 @@ def prefix(client):
 
 
 def test_scan_reads_bounded_pages_at_one_revision(client, prefix, monkeypatch):
-    read = RemoteStore.range
+    new_call = RemoteStore._method_call
     limits = []
-    monkeypatch.setattr(RemoteStore, "range", lambda store, page: limits.append(page.limit) or read(store, page))
+
+    def note_limit(store, method, request, *rest):
+        limits.append(request.limit)
+        return new_call(store, method, request, *rest)
+
+    monkeypatch.setattr(RemoteStore, "_method_call", note_limit)
     entries = client.scan(prefix)
     first = next(entries)
     client.transaction(then=[Put(f"{prefix}2999", "new"), Put(f"{prefix}3000", "new")])
     found = [(entry.key, entry.value) for entry in (first, *entries)]
     assert found == [(f"{prefix}{number:04}".encode(), b"old") for number in range(3000)]
-    assert 0 < min(limits) <= max(limits) <= 1000
+    assert 0 < min(limits) <= max(limits) <= 1000 < sum(limits)
     assert not [*client.scan(prefix + "none")]
 
 

@@ -66,16 +66,16 @@ def test_pages_get_smaller_for_large_values_and_after_a_timeout(run, client, mon
     client.transaction(then=[Put(f"a{n:02}", "") for n in range(16)])
     for n in range(20):
         client.set(f"b{n:02}", b"v" * 1_000_000)
-    read, limits = RemoteStore.range, []
+    new_call, limits = RemoteStore._method_call, []
 
-    async def slow_for_many(store, request):
+    def slow_for_many(store, method, request, *rest):
         limits.append(request.limit)
         if request.limit > 16:
             raise NotApplied("no response in time", "DEADLINE_EXCEEDED")
         request.max_bytes = 0
-        return await read(store, request)
+        return new_call(store, method, request, *rest)
 
-    monkeypatch.setattr(RemoteStore, "range", slow_for_many)
+    monkeypatch.setattr(RemoteStore, "_method_call", slow_for_many)
     assert sum(len(page.splitlines()) for page in export_keys(client)) == 36
     assert limits == [16, 64, 16, 2, 2]
 
