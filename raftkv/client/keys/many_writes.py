@@ -1,4 +1,4 @@
-"""Encodes the arguments of `set_many`, and builds its error. pipeline/bulk.py sends its writes."""
+"""Encodes the writes of `set_many` and other bulk calls, and builds their errors. pipeline/bulk.py sends the writes."""
 
 from collections.abc import Hashable, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple, NoReturn
@@ -24,6 +24,17 @@ def set_write(key: bytes, value: bytes, ttl: int | None = None, if_absent: bool 
     if ttl is None:
         return Code.SET_IF_ABSENT if if_absent else Code.SET, key, value, b""
     return encode_arguments((ops.SetIfAbsentWithTtl if if_absent else ops.SetWithTtl)(key, value, ttl))
+
+
+def delete_writes(keys: Iterable[bytes]) -> list[Write]:
+    """Return the operation of `delete` for each key."""
+    return [(Code.DELETE, key, b"", b"") for key in keys]
+
+
+def raise_worst(outcomes: Iterable[object]) -> None:
+    """Raise the first `OutcomeUnknown` among the outcomes of a bulk write, or else the first error, if there is one."""
+    if errors := [each for each in outcomes if isinstance(each, Error)]:
+        raise max(errors, key=lambda each: isinstance(each, OutcomeUnknown))
 
 
 def encode_items(items: Mapping[Any, Any] | Iterable[tuple[Any, Any]], ttl: Seconds | None) -> EncodedItems:

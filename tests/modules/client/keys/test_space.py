@@ -54,6 +54,13 @@ def test_idle_cluster_evicts_the_excess_of_a_new_quota_and_a_watch_sees_deletion
     assert client.keys("many") == [b"many0"]
 
 
+def test_delete_prefix_does_not_measure_the_keys_if_the_history_can_hold_the_whole_store(client, monkeypatch, caplog):
+    monkeypatch.setattr("raftkv.client.keys.space.read_usage", lambda *_: pytest.fail("the keys are measured"))
+    fill(client, "unmeasured/", 100)
+    assert client.delete_prefix("unmeasured/") == 100
+    assert "stays readable" in caplog.text
+
+
 def test_delete_prefix_spares_the_holders_of_locks(client, monkeypatch):
     monkeypatch.setattr("raftkv.client.keys.space._STEP_KEYS", 1)  # so that some pages have only a lock's key
     with client.lock("orders"), client.semaphore("orders/slots", 1):
