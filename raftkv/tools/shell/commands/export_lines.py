@@ -31,7 +31,7 @@ class ExportedKey(NamedTuple):
 
 
 def encode_line(exported: ExportedKey) -> bytes:
-    """Return the key's line, without a line end. `json.dumps` would take three times as long."""
+    """Return the key's line, without a line end. `json.dumps` would take about twice as long."""
     key, value, created, ttl, deadline = exported
     fields = f"{_field('key', key)}, {_field('value', value)}"
     if ttl is not None:
@@ -61,6 +61,8 @@ def parse_lines(source: BinaryIO, progress: Callable[[int], None]) -> dict[bytes
     for number, line in enumerate(read_lines(source, lambda text: text.lstrip()[:1] in ("", "{")), 1):
         progress(number)
         if has_foreign_bytes(line):
+            if line.lstrip().startswith("{"):
+                raise UsageError(f"line {number} is not in UTF-8: save the file in that encoding")
             raise _not_json(number)
         try:
             if len(line) > _SHORT_LINE and not _is_mostly_strings(line):

@@ -19,14 +19,14 @@ from typing import Any, Final, NamedTuple
 from raftkv.client.arguments import as_bytes, checked_ttl
 from raftkv.client.client import Client
 from raftkv.client.coordination.queues.queue import job_put
-from raftkv.client.errors import Error, NotApplied, OutcomeUnknown
+from raftkv.client.errors import NOT_DONE, Error, NotApplied, OutcomeUnknown
+from raftkv.client.failures import FailureKind, kind_of
 from raftkv.client.internal import call_leader, read_from_leader, run_on_store
-from raftkv.client.keys.many_writes import set_write
+from raftkv.client.keys.many_writes import raise_worst, set_write
 from raftkv.client.keys.transactions import Absent, Delete, Put
 from raftkv.client.store import RemoteStore
 from raftkv.common.protocol import signatures as ops
 from raftkv.common.protocol.celery_jobs import chord_counter_of
-from raftkv.common.protocol.checks import MAX_REQUEST_BYTES
 from raftkv.common.protocol.lock_keys import SCHEDULE_RECORD
 from raftkv.common.protocol.operations import MAX_TTL_S, encode_arguments
 from raftkv.common.protocol.queue_keys import (
@@ -49,7 +49,7 @@ from raftkv.common.protocol.queue_keys import (
     with_revision,
 )
 from raftkv.common.protocol.started_marks import decode_mark, is_started_hold
-from raftkv.common.system.units import show_keys
+from raftkv.common.system.units import show_bytes, show_keys
 from raftkv.tools.console.words import shown, to_text
 from raftkv.tools.shell.commands.export_lines import ExportedKey
 from raftkv.tools.shell.commands.keys import read_pages
@@ -228,9 +228,7 @@ class Import:
         try:
             existing = self._client.entry(counter.key)
             writes = [set_write(counter.key, counter.value, ttl)] * (parts - (existing.version if existing else 0))
-            for outcome in run_on_store(self._client, RemoteStore.write_all, writes):
-                if isinstance(outcome, Error):
-                    raise outcome
+            raise_worst(run_on_store(self._client, RemoteStore.write_all, writes))
         except Error as error:
             raise self._failure([(error, Put(counter.key, counter.value))]) from None
         self._count(1, bool(writes) or not self._only_missing)
@@ -300,12 +298,14 @@ class Import:
         """Return the command's error for the writes of one batch that have failed."""
         error, put = max(failures, key=lambda each: isinstance(each[0], OutcomeUnknown))
         kind = NotApplied if isinstance(error, NotApplied) and not self._written else OutcomeUnknown
-        advice = "the import may be repeated"
-        is_huge = error.code == "RESOURCE_EXHAUSTED" and len(put.value) > MAX_REQUEST_BYTES
-        if error.code == "INVALID_ARGUMENT" or is_huge:
-            advice = f"{shown(to_text(as_bytes('key', put.key)))} is too large (see MAX_REQUEST_BYTES)"
         progress = f"{self._written} of {show_keys(self._total)} are imported"
-        return kind(f"{progress}, and {advice}; then: {error}", error.code)
+        cause = str(error).replace(f"; {NOT_DONE}", "")  # true of the write, but not of the import
+        if error.code == "INVALID_ARGUMENT" or kind_of(cause) is FailureKind.MESSAGE_TOO_LARGE:
+            key = shown(to_text(as_bytes("key", put.key)))
+            advice = f"{key} with its value of {show_bytes(len(put.value))} is too large (see MAX_REQUEST_BYTES)"
+            # The transport's error would name its own limit, which is a higher one.
+            return kind(f"{progress}, and {advice}" + (f": {cause}" if _is_too_large(error) else ""), error.code)
+        return kind(f"{progress}, and the import may be repeated; the cause: {cause}", error.code)
 
 
 def _seconds_left(exported: ExportedKey, margin_s: int = 0) -> int | None:

@@ -104,6 +104,11 @@ def test_bad_line_is_named_and_nothing_is_written(run, client, line):
     assert done.out.startswith(b"ERROR INVALID_ARGUMENT: line 2")
 
 
+def test_file_in_a_legacy_encoding_is_refused_with_the_fix(run):
+    done = run("import", stdin='{"key": "colour", "value": "grün"}'.encode("cp1252"))
+    assert done.out.startswith(b"ERROR INVALID_ARGUMENT: line 1 is not in UTF-8: save the file in that encoding")
+
+
 def test_value_that_only_etcds_api_takes_is_imported(run, client):
     large = "v" * 1_400_000
     lines = [{"key": "a", "value": large}, {"key": "b", "value": large, "ttl": 5000}, {"key": "c", "value": "small"}]
@@ -118,8 +123,8 @@ def test_import_that_fails_midway_says_how_far_it_got(run, large):
     done = run("--json", "import", stdin="\n".join(lines).encode())
     reply = json.loads(done.out)
     assert (done.status, reply["outcome"]) == (1, "unknown")
-    assert reply["error"].startswith("1 of 2 keys are imported")
-    assert "MAX_REQUEST_BYTES" in reply["error"]
+    advice = f"'b' with its value of {large >> 20} MiB is too large (see MAX_REQUEST_BYTES)"
+    assert reply["error"] == f"1 of 2 keys are imported, and {advice}"
 
 
 def test_import_adapts_to_lower_limits(tmp_path):
