@@ -5,7 +5,7 @@ from typing import Any, overload
 
 from raftkv.client.arguments import Seconds, as_bytes, checked_name, warn_if_pattern
 from raftkv.client.coordination.holds.leases import OnLost
-from raftkv.client.coordination.holds.waiting import Stop
+from raftkv.client.coordination.holds.waiting import Stop, checked_stop
 from raftkv.client.coordination.queues.jobs import AsyncJob, Job, Jobs, check_parts, checked_queue_name
 from raftkv.client.coordination.queues.selection import NamedQueues, QueuesByPrefix, QueueSelector
 from raftkv.client.coordination.queues.work_loop import WorkLoop
@@ -76,7 +76,7 @@ class AsyncConsumer[V]:
     ) -> AsyncJob[V] | None:
         """As `Queue.take`."""
         job = AsyncJob(self._jobs, on_lost, through_outages)
-        return job if await job.take_next(timeout, stop) else None
+        return job if await job.take(None, True, timeout, stop=checked_stop(stop)) else None
 
     async def work(
         self,
@@ -134,7 +134,7 @@ class Consumer[A: AsyncConsumer[Any], V](Blocking[A]):
         """
         job = AsyncJob(self._twin.shared, on_lost, through_outages)
         try:
-            is_held = self._portal.call(job.take_next(timeout, stop))
+            is_held = self._portal.call(job.take(None, True, timeout, stop=checked_stop(stop)))
             return Job(self._portal, job) if is_held else None
         except BaseException:  # an interrupt may come after the coroutine has ended
             job.ticket.close()

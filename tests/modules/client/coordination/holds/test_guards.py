@@ -281,17 +281,15 @@ def test_block_goes_on_guarding_after_a_block_in_async_to_sync(client, addresses
 def test_other_holds_begin_and_end_after_the_loss(client, take_away, name):
     jobs = client.queue(f"{name}-jobs")
     jobs.put("job")
-    job = jobs.take()
     with lost(client.lock(name), take_away):
         with client.lock(f"{name}-inner"), client.lease(), client.election(f"{name}-election") as election:
             election.campaign("first")
             election.proclaim("second")
         assert client.run_once(f"{name}-once", lambda: None)
+        job = jobs.take()
         with pytest.raises(NotHeld):
             client.transaction(then=[Put(name, "late"), job.acking()])
         job.ack()
-        with pytest.raises(NotHeld):  # a new job could store no result
-            jobs.take(0)
     assert client.keys(f"{name}-") == [f"{name}-once/done".encode()]
 
 

@@ -1,7 +1,6 @@
 """Workers inside the `with` block of a lock that is lost."""
 
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 
 import pytest
 
@@ -71,23 +70,19 @@ def test_work_returns_if_the_loss_is_its_stop(queue, lock, take_away):
         queue.work(pytest.fail, stop=lock.lost)
 
 
-def test_take_raises_after_the_loss_and_its_block_uses_up_no_attempt(client, name, queue, lock, take_away):
-    with suppress(NotHeld), lock:
-        with suppress(NotHeld), queue.take():
-            take_away(lock)
-            client.set(f"results/{name}", "done")
-        with pytest.raises(NotHeld, match=f"locks/{name}"):
-            queue.take()
+def test_block_of_a_job_that_fails_by_the_loss_uses_up_no_attempt(client, name, queue, lock, take_away):
+    with pytest.raises(NotHeld), lock, queue.take():
+        take_away(lock)
+        client.set(f"results/{name}", "done")
     assert remaining(queue) == untried(0)
 
 
-@pytest.mark.parametrize("call", ["take", "work"])
-def test_idle_worker_stops_at_the_loss(client, name, lock, take_away, call):
+def test_idle_worker_stops_at_the_loss(client, name, lock, take_away):
     queue, handler = client.queue(name), Handler(1)
 
     def wait_for_job():
         with lock:
-            return queue.take(stop=handler.stop) if call == "take" else queue.work(handler, stop=handler.stop)
+            queue.work(handler, stop=handler.stop)
 
     with ThreadPoolExecutor() as pool:
         try:
