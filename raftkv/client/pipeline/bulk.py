@@ -37,12 +37,10 @@ class BulkCall(PendingCall):
     as by its timeout.
     """
 
-    def __init__(self, writes: Sequence[Write], deadline: float, max_size: int, is_deferred: bool = False) -> None:
+    def __init__(self, writes: Sequence[Write], deadline: float, max_size: int) -> None:
         """The call counts as at most `max_size` bytes while it waits."""
         super().__init__(writes[0][0], b"", b"", b"", deadline)
         self.writes = writes
-        self.is_deferred = is_deferred
-        """Whether later calls that use other keys may pass this one (deferred_steps.py)."""
         self.count = len(writes) + 1
         for _, key, value, _ in writes:
             self.size = min(self.size + len(key) + len(value), max_size)
@@ -51,7 +49,6 @@ class BulkCall(PendingCall):
         self.parts: list[PendingCall] = []
         """The parts whose outcomes are not yet in `_outcomes`, in order."""
         self._outcomes: list[Any] = []
-        self._was_postponed = False
 
     @property
     def has_more(self) -> bool:
@@ -79,15 +76,13 @@ class BulkCall(PendingCall):
     def postpone(self, deadline: float) -> None:
         """Restart the timeout of the call, and of its parts."""
         self.deadline = deadline
-        self._was_postponed = True
         for part in self.parts:
             part.deadline = deadline
 
     def holds_up(self, call: PendingCall) -> bool:
         """Whether a late call has waited behind this one, while the leader went on responding."""
-        is_later = self.order < call.order or not call.order  # a read that waits for a deferred step has no order yet
-        is_behind = self.outcome is PENDING and bool(self.order) and is_later and not call.was_sent
-        return is_behind and self._was_postponed and self.deadline > call.deadline
+        is_behind = self.outcome is PENDING and self.order < call.order and not call.was_sent
+        return is_behind and bool(self._outcomes) and self.deadline > call.deadline
 
     def collect(self) -> bool:
         """Replace the leading parts that have ended by their outcomes, to free memory. Returns whether all writes have

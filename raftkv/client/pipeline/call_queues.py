@@ -1,8 +1,7 @@
 """Keeps a session's calls from their submission until they end: their order, their deadlines, and how many may wait.
 
-A call that has not ended is in the queue of its kind, in a request in flight, or held back (held_reads.py,
-deferred_steps.py). A call that has ended stays in its queue until it reaches the front. `ClientSession` (session.py)
-moves the calls into requests.
+A call that has not ended is in the queue of its kind, in a request in flight, or held back (held_reads.py). A call that
+has ended stays in its queue until it reaches the front. `ClientSession` (session.py) moves the calls into requests.
 """
 
 from collections import deque
@@ -14,7 +13,6 @@ from typing import Final
 from raftkv.client.failures import CodeName
 from raftkv.client.pipeline.bulk import BulkCall
 from raftkv.client.pipeline.calls import CANCELLED, METHOD, PENDING, READ, WRITE, PendingCall
-from raftkv.client.pipeline.deferred_steps import DeferredStep, steps_before
 from raftkv.client.pipeline.held_reads import HeldReads
 from raftkv.client.pipeline.stream_state import StreamState
 from raftkv.common.protocol import errors
@@ -44,8 +42,6 @@ class CallQueues:
         self._stream: StreamState | None = None
         self._queues = deque[PendingCall](), deque[PendingCall](), deque[PendingCall]()
         """The calls to send, by kind, each in the order of submission. Some of them may have ended."""
-        self._deferred: list[DeferredStep] = []
-        """The bulk writes that have no `order` yet, in the order of their submission."""
         self._held = HeldReads()
         self._last_write = self._last_indexed = 0
         """The `order` of the last write that was submitted, and of the last one that `_held` knows."""
@@ -63,22 +59,14 @@ class CallQueues:
             return self.fail(call, *NOT_HELD)  # instead of waiting through the outage
         if len(queue) + (len(self._held.reads) if call.kind == READ else 0) >= MAX_WAITING:
             return self.fail(call, "RESOURCE_EXHAUSTED", f"{MAX_WAITING} calls wait in this client already")
-        if call.size > SMALL_BYTES and self._waiting_bytes >= MAX_WAITING_BYTES:
-            text = f"calls with {MAX_WAITING_BYTES} bytes wait in this client already"
-            return self.fail(call, "RESOURCE_EXHAUSTED", text)
-        if call.deadline < self.next_deadline:
-            self.next_deadline = call.deadline
-        if type(call) is BulkCall and call.is_deferred:
-            self.bulks.append(call)
-            return self._deferred.append(DeferredStep(call))
-        if self._deferred and (count := steps_before(call, self._deferred)):
-            if call.kind != WRITE:
-                return self._deferred[count - 1].reads.append(call)
-            for _ in range(count):
-                self._queue_next_step()
         if call.size > SMALL_BYTES:
+            if self._waiting_bytes >= MAX_WAITING_BYTES:
+                text = f"calls with {MAX_WAITING_BYTES} bytes wait in this client already"
+                return self.fail(call, "RESOURCE_EXHAUSTED", text)
             self._waiting_bytes += call.size
         self._submitted = call.order = self._submitted + call.count
+        if call.deadline < self.next_deadline:
+            self.next_deadline = call.deadline
         if call.kind == WRITE:
             self._last_write = call.order
             if type(call) is BulkCall:
@@ -88,23 +76,6 @@ class CallQueues:
         elif (self._last_write > self._last_indexed or self._held.writes) and self._hold(call):
             return None
         return queue.append(call)
-
-    def _queue_next_step(self) -> None:
-        """Move the first deferred step to the end of the queue, and then the reads that have waited for it."""
-        step = self._deferred[0]
-        for call in (step.bulk, *step.reads):
-            if call.outcome is PENDING:
-                self._submitted = call.order = self._submitted + call.count
-                self._waiting_bytes += call.size if call.size > SMALL_BYTES else 0
-                self._append(call)
-        del self._deferred[0]
-
-    def _append(self, call: PendingCall) -> None:
-        """Queue or hold a call whose `order` is the latest. `submit` inlines this, since it runs for each call."""
-        if call.kind == WRITE:
-            self._last_write = call.order
-        if call.kind == WRITE or not self._hold(call):
-            self._queues[call.kind].append(call)
 
     def _hold(self, read: PendingCall) -> bool:
         """Hold a read back if an earlier write may affect it. Returns whether it is held."""
@@ -134,8 +105,7 @@ class CallQueues:
     def calls(self) -> Iterator[PendingCall]:
         """The calls that have not ended."""
         sent = [request.calls for request in self._stream.in_flight.values()] if self._stream else []
-        calls = chain(*sent, *self._queues, self.bulks, self._held.reads, *[step.reads for step in self._deferred])
-        return (call for call in calls if call.outcome is PENDING)
+        return (call for call in chain(*sent, *self._queues, self.bulks, self._held.reads) if call.outcome is PENDING)
 
     def late_calls(self, now: float) -> list[PendingCall]:
         """Return the calls whose deadline has passed. The driver fails them, since it knows the reason."""
@@ -192,15 +162,18 @@ class CallQueues:
         self._moving = calls = [call for call in dict.fromkeys([*known, *submitted]) if call.outcome is PENDING]
         self._stream = None
         self._queues = (deque(), deque(), deque())
-        self._deferred = []
         self._held = HeldReads()
         self._last_write = self._last_indexed = 0
         for call in calls:
             self._submitted += call.count
             call.order = call.order or self._submitted
             self._next_sequence = max(self._next_sequence, call.sequence + 1)
-            if type(call) is not BulkCall or call.has_more:
-                self._append(call)
+            if type(call) is BulkCall and not call.has_more:
+                continue
+            if call.kind == WRITE:
+                self._last_write = call.order
+            if call.kind == WRITE or not self._hold(call):
+                self._queues[call.kind].append(call)
         self.bulks = [call for call in calls if type(call) is BulkCall]
         self._waiting_bytes = sum(c.size for c in chain(*self._queues, self._held.reads) if c.size > SMALL_BYTES)
         self.finished = [call for call in self.finished if call.outcome is not PENDING]
@@ -221,12 +194,9 @@ class CallQueues:
         return any(self._queues) and any([*map(self._first, (WRITE, READ, METHOD))])
 
     def _follow_writes(self) -> None:
-        """End the bulk writes whose parts have ended, queue the next deferred step if that is due, and release the
-        reads that have waited for writes."""
+        """End the bulk writes whose parts have ended, and release the reads that have waited for writes."""
         for bulk in self.bulks:
             if bulk.outcome is PENDING and bulk.collect():
                 self._finish(bulk, None)
         self.bulks = [bulk for bulk in self.bulks if bulk.outcome is PENDING]
-        while self._deferred and not any(bulk.is_deferred and bulk.order and bulk.has_more for bulk in self.bulks):
-            self._queue_next_step()
         self._held.release(self._queues)

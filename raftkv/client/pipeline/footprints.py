@@ -1,12 +1,12 @@
-"""Computes which keys a call may write or read, so that it waits only for the writes of those keys."""
+"""Computes which keys a call may write or read, so that a read waits only for the writes that may affect it."""
 
 __lazy_modules__ = ["raftkv.common.protocol.requests", "raftkv.wire.etcd.rpc_pb2"]
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from raftkv.client.pipeline.bulk import BulkCall
-from raftkv.client.pipeline.calls import CALL, KEYS, WRITE, PendingCall, keys_of
+from raftkv.client.pipeline.bulk import BulkCall, Write
+from raftkv.client.pipeline.calls import CALL, KEYS, PendingCall, keys_of
 from raftkv.common.protocol.key_ranges import prefix_bounds
 from raftkv.common.protocol.operations import OPERATIONS, Code, codes_where
 from raftkv.common.protocol.requests import RequestKind
@@ -34,32 +34,20 @@ _ACQUISITIONS: Final = codes_where(lambda row: {"lease", "ttl", "process"} <= {*
 """The operations of `acquire` and `take`. These calls may block indefinitely, so reads do not wait for them."""
 _MAX_INDEXED_KEYS: Final = 10_000
 """A bulk write of more keys counts as the range from its lowest to its highest key, since indexing each key would take
-too long. So does a deferred step, since many of them may be queued at once.
+too long.
 """
 
 
 def written_by(call: PendingCall) -> Footprint:
     """Return the keys that a write may change. Keys that a quota evicts to make space for it do not count."""
-    return _written_by_bulk(call) if type(call) is BulkCall else _written_by(call.code, call.key, call.value)
+    return _written_by_all(call.writes) if type(call) is BulkCall else _written_by(call.code, call.key, call.value)
 
 
-def used_by(call: PendingCall) -> Footprint:
-    """Return the keys that a call may read or change. A request that is neither for keys nor for a lease, such as one
-    that changes a user's rights, counts as using all keys."""
-    if call.kind != WRITE:
-        return read_by(call)
-    if call.code == Code.REQUEST and call.key[0] == RequestKind.TXN:
-        return _union(_of_transaction(TxnRequest.FromString(call.value), with_reads=True))
-    return _ALL_KEYS if call.code == Code.REQUEST and call.key[0] > RequestKind.LEASE_REVOKE else written_by(call)
-
-
-def _written_by_bulk(call: BulkCall) -> Footprint:
-    writes = call.writes
+def _written_by_all(writes: Sequence[Write]) -> Footprint:
     if not {write[0] for write in writes}.issubset(_OF_ONLY_KEY):
         return _ALL_KEYS
     keys = [write[1] for write in writes]
-    is_long = call.is_deferred or len(keys) > _MAX_INDEXED_KEYS
-    return Footprint(ranges=[(min(keys), max(keys) + b"\0")]) if is_long else Footprint(keys)
+    return Footprint(keys) if len(keys) <= _MAX_INDEXED_KEYS else Footprint(ranges=[(min(keys), max(keys) + b"\0")])
 
 
 def _written_by(code: int, key: bytes, value: bytes) -> Footprint:
@@ -120,27 +108,19 @@ def _written_by_request(kind: int, message: bytes) -> Footprint:
         return _of_range(deletion.key, deletion.range_end)
     if kind != RequestKind.TXN:
         return _NO_KEYS
-    return _union(_of_transaction(TxnRequest.FromString(message), with_reads=False))
-
-
-def _union(footprints: Iterable[Footprint]) -> Footprint:
-    parts = [*footprints]
+    parts = [*_written_by_transaction(TxnRequest.FromString(message))]
     return Footprint([key for part in parts for key in part.keys], [each for part in parts for each in part.ranges])
 
 
-def _of_transaction(request: TxnRequest, with_reads: bool) -> Iterator[Footprint]:
-    if with_reads:
-        yield from (_of_range(comparison.key, comparison.range_end) for comparison in request.compare)
+def _written_by_transaction(request: TxnRequest) -> Iterator[Footprint]:
     for operation in (*request.success, *request.failure):
         match operation.WhichOneof("request"):
             case "request_put":
                 yield Footprint([operation.request_put.key])
             case "request_delete_range":
                 yield _of_range(operation.request_delete_range.key, operation.request_delete_range.range_end)
-            case "request_range" if with_reads:
-                yield _of_range(operation.request_range.key, operation.request_range.range_end)
             case "request_txn":
-                yield from _of_transaction(operation.request_txn, with_reads)
+                yield from _written_by_transaction(operation.request_txn)
 
 
 def _below(prefix: bytes) -> Footprint:

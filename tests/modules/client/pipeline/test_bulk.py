@@ -4,24 +4,18 @@ import asyncio
 import pickle
 import random
 import threading
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from dataclasses import replace
-from types import SimpleNamespace
-from unittest import mock
 
 import grpc
 import pytest
 
-from raftkv import Absent, AsyncClient, Client, Error, Get, NotApplied, OutcomeUnknown, Put, WrongType, WrongValue
-from raftkv.client.guards import Guard
+from raftkv import AsyncClient, Client, Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
 from raftkv.client.pipeline import bulk, call_queues
 from raftkv.client.pipeline.bulk import BulkCall
-from raftkv.client.pipeline.calls import GET, PENDING, PendingCall
-from raftkv.client.pipeline.deferred_steps import DeferredStep, steps_before
+from raftkv.client.pipeline.calls import PENDING, PendingCall
 from raftkv.client.pipeline.session import MAX_BYTES, MAX_CALLS, ClientSession
 from raftkv.common.protocol.operations import Code
-from raftkv.common.protocol.requests import RequestKind, request_operation
-from raftkv.wire.etcd.rpc_pb2 import LeaseRevokeRequest
 from raftkv.wire.raft_pb2 import ClientRequest
 from tests.modules.client.pipeline.together import LONG
 from tests.support.fake_cluster import (
@@ -247,163 +241,13 @@ def test_write_of_another_thread_passes_between_the_steps(cluster, client, monke
     assert [key for key in keys if key in ITEMS] == [*ITEMS]
 
 
-async def test_later_write_of_a_task_passes_a_view_s_update_but_not_its_key_in_set_many(cluster, monkeypatch):
+async def test_later_write_of_a_task_passes_a_view_s_update_but_not_set_many(cluster, monkeypatch):
     monkeypatch.setattr(bulk, "_STEP_WRITES", 500)
     async with AsyncClient(cluster.addresses, LONG) as client:
         await asyncio.gather(client.set_many(ITEMS), client.set(LAST, "after"))
         assert await client.get(LAST) == b"after"
         await asyncio.gather(client.view("").update(ITEMS), client.set("other", ""))
         assert sent_keys(cluster)[-1] == LAST
-
-
-@asynccontextmanager
-async def stepping_client(cluster):
-    """A connected `AsyncClient` that writes ITEMS in five steps."""
-    with mock.patch.object(bulk, "_STEP_WRITES", 500):
-        async with AsyncClient(cluster.addresses, LONG) as client:
-            await client.set("connected", "")
-            cluster.arrived.clear()
-            yield client
-
-
-async def revision_of(client, key):
-    return (await client.transaction(then=[Get(key)])).reads[0][0].revision
-
-
-@pytest.mark.parametrize(
-    "write",
-    [
-        lambda client: client.set("key/0000+", ""),
-        lambda client: client.set_many({"key/0000+": "", "z": ""}),
-        lambda client: client.transaction(when=Absent("other"), then=[Put("key/0000+", "")]),
-    ],
-)
-async def test_write_of_another_key_passes_a_long_set_many_while_a_read_waits(cluster, write):
-    async with stepping_client(cluster) as client:
-        _, value, _ = await asyncio.gather(client.set_many(ITEMS), client.get(LAST), write(client))
-        assert value == b"bulk"
-        assert await revision_of(client, "key/0000+") < await revision_of(client, "key/2000")
-        assert [key for key in sent_keys(cluster) if key in ITEMS] == [*ITEMS]
-
-
-async def test_write_of_a_key_of_a_long_set_many_waits_only_for_its_step(cluster):
-    async with stepping_client(cluster) as client:
-        await asyncio.gather(client.set_many(ITEMS), client.set("key/1700", "after"), client.set("other", ""))
-        assert sent_keys(cluster) == [*[*ITEMS][:2000], "key/1700", "other", *[*ITEMS][2000:]]
-
-
-@pytest.mark.parametrize(
-    ("call", "result"),
-    [
-        (lambda client: client.get_many(["key/0000", LAST]), [b"bulk", b"bulk"]),
-        (lambda client: client.keys("key/2199"), [LAST.encode()]),
-        (lambda client: client.delete(LAST), True),
-        (lambda client: client.transaction(when=Absent(LAST), then=[Put("other", "")]), False),
-    ],
-)
-async def test_later_call_sees_all_steps(cluster, call, result):
-    async with stepping_client(cluster) as client:
-        _, seen = await asyncio.gather(client.set_many(ITEMS), call(client))
-        assert type(result)(seen) == result
-
-
-async def test_later_transaction_reads_the_last_step(cluster):
-    async with stepping_client(cluster) as client:
-        _, revision = await asyncio.gather(client.set_many(ITEMS), revision_of(client, LAST))
-        assert revision == await revision_of(client, LAST)
-
-
-@pytest.mark.parametrize("keys", [[LAST], [*reversed(ITEMS)]], ids=["short", "long"])
-async def test_later_set_many_overwrites_a_long_one(cluster, keys):
-    async with stepping_client(cluster) as client:
-        await asyncio.gather(client.set_many(ITEMS), client.set_many(dict.fromkeys(keys, "after")))
-        assert {*await client.get_many(keys)} == {b"after"}
-
-
-async def test_cancelled_long_set_many_sends_no_further_step_and_releases_its_reads(cluster):
-    async with stepping_client(cluster) as client:
-        calls = cluster.leader.calls
-        cluster.next_calls(wait_for(is_written := threading.Event()))
-        write = asyncio.create_task(client.set_many(ITEMS))
-        read = asyncio.create_task(client.get(LAST))
-        await until(lambda: cluster.leader.calls > calls)
-        write.cancel()
-        await asyncio.wait([write])
-        is_written.set()
-        await client.set("later", "")
-        assert await read is None
-        *written, last = sent_keys(cluster)
-        assert (written, last) == ([*ITEMS][: len(written)], "later")
-        assert not client._driver.unfinished_calls()
-
-
-async def test_outage_ends_all_steps_at_the_timeout(cluster, monkeypatch):
-    monkeypatch.setattr(bulk, "_STEP_WRITES", 500)
-    cluster.elect(0)
-    async with AsyncClient(cluster.addresses, 0.2) as client:
-        with pytest.raises(NotApplied, match="no key was stored") as caught:
-            await client.set_many(ITEMS)
-    assert [*caught.value.refused] == [*ITEMS]
-
-
-def deferred_steps(count, keys, guard=None):
-    """Steps that set the keys `<step>/<number>`."""
-    writes = [[(Code.SET, b"%d/%d" % (step, key), b"bulk", b"") for key in range(keys)] for step in range(count)]
-    steps = [BulkCall(each, 10, MAX_BYTES, is_deferred=True) for each in writes]
-    for step in steps:
-        step.guard = guard
-    return steps
-
-
-def test_only_a_call_for_one_of_its_keys_times_out_behind_a_long_set_many(cluster):
-    steps = deferred_steps(20, MAX_CALLS)
-    read, write = PendingCall(GET, b"19/0", b"", b"", 10), PendingCall(Code.SET, b"other", b"", b"", 10)
-    assert slow_session(cluster, [*steps, read, write], seconds=1) == [True]
-    assert isinstance(read.outcome, NotApplied)
-    assert [call.outcome for call in (*steps, write)] == [None] * 21
-
-
-@pytest.mark.parametrize(
-    ("operation", "passes"),
-    [
-        ((Code.UNLOCK, b"lock", b"", b""), False),
-        ((Code.UNLOCK, b"other", b"", b""), True),
-        (request_operation(RequestKind.LEASE_REVOKE, LeaseRevokeRequest(ID=7))[:4], False),
-        (request_operation(RequestKind.LEASE_REVOKE, LeaseRevokeRequest(ID=8))[:4], True),
-        ((GET, b"lock/7", b"", b""), True),
-    ],
-)
-def test_release_of_a_lock_does_not_pass_the_steps_that_it_guards(operation, passes):
-    ticket = SimpleNamespace(key=b"lock/7", lease=SimpleNamespace(id=7), revision=1)
-    steps = [*map(DeferredStep, deferred_steps(3, 2, Guard([ticket])))]
-    assert steps_before(PendingCall(*operation, 10), steps) == (0 if passes else 3)
-
-
-def test_deferred_steps_keep_their_order_if_an_io_step_is_interrupted_at_any_line(cluster):
-    def run(own, inbox):
-        while inbox:
-            own.submit(inbox[0])
-            del inbox[0]
-        while not own.is_idle():
-            for request in own.next_requests(0):
-                own.receive(cluster.carry_out(cluster.leader, ClientRequest.FromString(request)), 0)
-
-    for line in range(1, 1500, 3):
-        own = ClientSession(10, lambda: 0)
-        own.connect("leader")
-        first, second, third = keys = [b"%d/%d" % (line, step) for step in range(3)]
-        steps = [BulkCall([(Code.SET_IF_ABSENT, key, b"bulk", b"")], 10, MAX_BYTES, is_deferred=True) for key in keys]
-        reads = [PendingCall(GET, key, b"", b"", 10) for key in (first, third)]
-        inbox = [*(calls := [*steps, *reads, PendingCall(Code.DELETE, second, b"", b"", 10)])]
-        try:
-            with at_line(line, interrupt):
-                run(own, inbox)
-        except Interrupted:
-            own.repair(inbox)
-            own.connect("leader")
-            run(own, [])
-        assert [step.outcomes(None) for step in steps] == [[True]] * 3, f"line {line}"
-        assert [call.outcome for call in calls[3:]] == [b"bulk", b"bulk", True], f"line {line}"
 
 
 def test_step_that_times_out_is_the_last_one(cluster, monkeypatch):
