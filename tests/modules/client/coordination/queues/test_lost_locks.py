@@ -71,9 +71,13 @@ def test_work_returns_if_the_loss_is_its_stop(queue, lock, take_away):
 
 
 def test_block_of_a_job_that_fails_by_the_loss_uses_up_no_attempt(client, name, queue, lock, take_away):
-    with pytest.raises(NotHeld), lock, queue.take():
-        take_away(lock)
-        client.set(f"results/{name}", "done")
+    def write_after_the_loss():
+        with lock, queue.take():
+            take_away(lock)
+            client.set(f"results/{name}", "done")
+
+    with pytest.raises(NotHeld):
+        write_after_the_loss()
     assert remaining(queue) == untried(0)
 
 
