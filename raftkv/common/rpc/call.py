@@ -183,9 +183,9 @@ class Call(Http2Stream):
         "_is_paused",
         "_loan",
         "_low_window",
-        "_taken",
         "_unreported",
         "_window_size",
+        "_withheld",
         "account",
         "code",
         "deadline",
@@ -222,11 +222,10 @@ class Call(Http2Stream):
         self._connection = connection
         self._assembly: messages.Assembly | None = None
         """Set while a message is incomplete."""
-        self._taken = 0
-        """Bytes of the latest frame to return to the flow-control window. Those that the receiver keeps with `hold` are
-        returned later."""
         self._unreported = 0
-        """Processed bytes that have not been reported to `http2.consumed` yet."""
+        """Received bytes that have not been reported to `http2.consumed` yet."""
+        self._withheld = 0
+        """Bytes that the next report leaves out, since `hold` has kept them and `release` reports them."""
         self._window_size = connection.stream_window
         self._low_window = self._window_size // 2
         """The window is extended when it has shrunk to this size."""
@@ -471,12 +470,12 @@ class Call(Http2Stream):
             self._unreported += change
 
     def hold(self, size: int) -> None:
-        """Report that `size` bytes of requests can't be processed yet, so that the window is not extended by them. Only
-        for use within `Receiver.received`. If too many bytes are held (`limits.arriving`), the call ends, but only
-        after `received` has returned, since the functions of `add_callback` may need a lock that the receiver holds."""
-        self._taken -= size
+        """Report that `size` bytes of requests can't be processed yet, so that the window is not extended by them. If
+        too many bytes are held (`limits.arriving`), the call ends, but only when `Receiver.received` next returns,
+        since the functions of `add_callback` may need a lock that the receiver holds."""
         connection = self._connection
         with connection.lock:
+            self._withheld += size
             has_capacity = self.is_over or connection.limits.arriving.change(size, self.account)
             if has_capacity and not self.is_over:
                 self.held += size
@@ -499,7 +498,6 @@ class Call(Http2Stream):
         """Process a piece of the requests. Only the thread that reads the connection calls this."""
         if self.is_ending:
             return  # the call has its response already
-        self._taken = len(data)
         limit = self._connection.limits.max_message_bytes
         if not self.request.is_grpc:
             self._take_plain(data)
@@ -516,10 +514,12 @@ class Call(Http2Stream):
                 self.finish(StatusCode.INTERNAL, "the last message ends early")
             self.receiver.closed()
         else:
-            self._unreported += self._taken
+            self._unreported += len(data)
             if self.window <= self._low_window and not self._is_paused:  # else the window is not extended yet
                 connection = self._connection
                 with connection.lock:
+                    self._unreported -= self._withheld
+                    self._withheld = 0
                     if connection.limits.limiter is not None:
                         self._resize_loan(connection.limits.limiter)
                     connection.http2.consumed(self, self._unreported)

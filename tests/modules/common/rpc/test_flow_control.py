@@ -177,6 +177,19 @@ def test_window_is_not_extended_for_requests_that_are_still_held(narrow: Serving
         assert granted(client) == 500
 
 
+def test_request_that_is_held_after_it_was_received_extends_the_window_once(narrow):
+    with narrow.connect() as client:
+        client.begin(1)
+        call = narrow.next_call().call
+        for _ in range(3):
+            client.say(message(1, bytes(495)))
+            extended = granted(client)
+            call.hold(500)
+            call.release(500)
+            total = extended + granted(client)
+        assert total == 500
+
+
 def test_message_larger_than_the_window_is_received(narrow: Serving) -> None:
     with narrow.connect() as client:
         client.begin(1)
