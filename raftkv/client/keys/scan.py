@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from functools import cache, partial
 from typing import Final
 
-from raftkv.client.errors import NOT_READ, Compacted, NotApplied
+from raftkv.client.errors import Compacted, NotApplied
 from raftkv.client.failures import FailureKind, kind_of
 from raftkv.client.keys.entries import Entries, entries_of
 from raftkv.client.store import RemoteStore
@@ -158,7 +158,7 @@ class EntryScan:
         """Return the next entries, or an empty list at the end."""
         page = await self._next_page(store.range) if self._ahead is None else self._ahead
         decode = cache(partial(entries_of, page))
-        self._ahead = await self._next_page(partial(_read_during, store, decode))
+        self._ahead = await self._next_page(partial(store.range_during, decode))
         return decode()
 
     async def _next_page(self, read: Read) -> RangeResponse:
@@ -172,15 +172,3 @@ class EntryScan:
             revision = self._pages.revision
             text = f"the cluster no longer has revision {revision}, at which the scan began: begin another scan"
             raise Compacted(revision + 1, text) from None
-
-
-async def _read_during(store: RemoteStore, work: Callable[[], object], request: RangeRequest) -> RangeResponse:
-    """Like `store.range`, but calls `work` while the request is under way."""
-    call = store._method_call("Range", request, NOT_READ, None)
-    try:
-        await store.wait_for(call, 0)
-        work()
-    except BaseException:
-        store.abandon(call)
-        raise
-    return RangeResponse.FromString(await store.finish(call))

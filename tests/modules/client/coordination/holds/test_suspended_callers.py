@@ -9,6 +9,7 @@ import pytest
 
 from raftkv import Client
 from raftkv.client.coordination.holds import leases
+from raftkv.client.pipeline import blocking
 from raftkv.client.runtime import worker
 from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
@@ -46,6 +47,19 @@ def test_background_and_futures_go_on_during_a_signal_handler(own, method):
         assert own.incr_async(uuid4().hex).result(20) == 1
         sys.exit()
 
+    handle_signal_in(method, own, handler)
+
+
+@pytest.mark.parametrize("method", ["read", "send_now", "read_response"])
+def test_scan_in_a_signal_handler_is_woken_by_each_page(client, own, method, monkeypatch):
+    def handler():
+        monkeypatch.setattr(blocking, "LONG_TICK_S", 3600.0)  # else a tick would find the page that has woken nobody
+        assert [entry.key for entry in own.scan(prefix)] == keys
+        sys.exit()
+
+    prefix = uuid4().hex
+    keys = [f"{prefix}{number:03}".encode() for number in range(100)]
+    client.set_many(dict.fromkeys(keys, ""))
     handle_signal_in(method, own, handler)
 
 
