@@ -1,6 +1,7 @@
 """A bulk write keeps its place in the client's order, and has one outcome for each key whatever happens to it."""
 
 import asyncio
+import math
 import pickle
 import random
 import threading
@@ -11,9 +12,10 @@ import grpc
 import pytest
 
 from raftkv import AsyncClient, Client, Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
+from raftkv.client.keys.many_writes import set_write
 from raftkv.client.pipeline import bulk, call_queues
 from raftkv.client.pipeline.bulk import BulkCall
-from raftkv.client.pipeline.calls import PENDING, PendingCall
+from raftkv.client.pipeline.calls import GRACE_S, PENDING, PendingCall
 from raftkv.client.pipeline.session import MAX_BYTES, MAX_CALLS, ClientSession
 from raftkv.common.protocol.operations import Code
 from raftkv.wire.raft_pb2 import ClientRequest
@@ -313,3 +315,13 @@ def test_write_survives_the_interruption_of_an_io_step_at_any_line(cluster):
         for _ in range(10):
             exchange(own)
         assert (call.outcomes(None), own.is_idle()) == ([True, *[False] * 4], True), f"line {line}"
+
+
+def test_wait_follows_a_deadline_that_moves_during_its_last_grace_period():
+    call = BulkCall([set_write(b"key", b"value")], 0.0, 1)
+    waits = call.wait_times()
+    assert [next(waits) for _ in GRACE_S] == [*GRACE_S]
+    call.postpone(math.inf)
+    assert next(waits) == math.inf
+    call.postpone(0.0)
+    assert [*waits] == [*GRACE_S]
