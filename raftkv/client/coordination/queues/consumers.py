@@ -157,7 +157,8 @@ class Consumer[A: AsyncConsumer[Any], V](Blocking[A]):
         the queue and raises WrongType.
 
         After a lost job or an outage, the loop logs a warning and continues. It raises errors that waiting cannot fix,
-        such as a missing permission or a closed client. `through_outages` is as in `take`.
+        such as a missing permission or a closed client. In the block of a lock, it raises NotHeld once that is lost.
+        `through_outages` is as in `take`.
 
         When `stop` is set, `work` lets the handler finish, acknowledges its job, and returns. `stop` may be an event of
         `threading`, `multiprocessing` or `asyncio`. If Ctrl-C, `sys.exit()` or a cancellation interrupts the handler,

@@ -311,6 +311,7 @@ class _AsyncFailedJobs[V](AsyncView[V]):
         return existed
 
     async def pop(self, key: str, *default: Any, **options: Any) -> Any:
+        # The caller may put the job back, so a task of Django keeps the record with its arguments.
         value = await super().pop(key, *default, **options)
         await delete_records(self._store, self._name, [_id_bytes(key)])
         return value

@@ -70,7 +70,7 @@ def test_work_returns_if_the_loss_is_its_stop(queue, lock, take_away):
         queue.work(pytest.fail, stop=lock.lost)
 
 
-def test_block_of_a_job_that_fails_by_the_loss_uses_up_no_attempt(client, name, queue, lock, take_away):
+def test_job_from_take_uses_an_attempt_so_that_no_loop_repeats_it_for_ever(client, name, queue, lock, take_away):
     def write_after_the_loss():
         with lock, queue.take():
             take_away(lock)
@@ -78,7 +78,7 @@ def test_block_of_a_job_that_fails_by_the_loss_uses_up_no_attempt(client, name, 
 
     with pytest.raises(NotHeld):
         write_after_the_loss()
-    assert remaining(queue) == untried(0)
+    assert remaining(queue) == [(0, 1), *untried(1)]
 
 
 def test_idle_worker_stops_at_the_loss(client, name, lock, take_away):
