@@ -99,7 +99,8 @@ def test_write_applies_only_while_the_lock_is_held(client, other, take_away, nam
     write = (WRITES | BLOCKING_WRITES)[write]
     key, read = prepare(other, name)
     before = read()
-    with lost(client.lock(name), take_away), pytest.raises(NotHeld, match=f"this write is not held: '{name}'"):
+    refusal = f"lost: the lock that guards this write is not held: '{name}'"
+    with lost(client.lock(name), take_away), pytest.raises(NotHeld, match=refusal):
         write(client, key)
     assert read() == before
     with client.lock(name):
