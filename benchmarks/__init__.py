@@ -10,7 +10,7 @@ programs.py              finds etcd, builds the load generator in Go
 rounds.py                one round: runs a load generator, and checks the data after kill -9
 etcd_load.go, load.py    the load generators, with etcd's client and with raftkv's
 rows.py, report.py       from rounds to figures, and from figures to tables
-machine.py               the kernel's figures: processor time, memory
+machine.py               the kernel's figures: CPU time, memory
 
 `sizes/` measures what large data and large requests do to a cluster.
 

@@ -8,12 +8,12 @@ from pathlib import Path
 from typing import Final
 
 _PROCESS_CLOCK: Final = 2
-"""CPUCLOCK_SCHED: the processor time of all threads, also of ended ones."""
+"""CPUCLOCK_SCHED: the CPU time of all threads, also of ended ones."""
 _IN_MEMORY: Final = ("tmpfs", "ramfs")
 
 
 def cpu_seconds(pid: int) -> float:
-    """The processor time of a process, including the kernel's for it; 0 if it has ended.
+    """The CPU time of a process, including the kernel's for it; 0 if it has ended.
 
     It is read from the clock of the process (clock_getcpuclockid, which Python lacks) in nanoseconds: /proc/PID/stat
     counts in ticks of 10 ms, more than a process needs for ten operations.

@@ -15,7 +15,7 @@ def table(head: Sequence[str], lines: Sequence[Sequence[str]]) -> str:
 
 
 def figures(row: Row) -> str:
-    """The rate; then the 99th percentile, and the processor time of all members for one operation."""
+    """The rate; then the 99th percentile, and the CPU time of all members for one operation."""
     cpu_us = sum(us for process, us in row["cpu_us_per_op"].items() if process != "client")
     return f"{row['ops_per_s']:,.0f} ({_rounded(row['p99_ms'])} ms, {_rounded(cpu_us)} us)"
 

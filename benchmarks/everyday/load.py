@@ -20,7 +20,7 @@ class Turn(NamedTuple):
     """Successful calls a second."""
     failed: int
     caller_us: float = 0.0
-    """The processor time of a call in the calling process, where that is measured."""
+    """The CPU time of a call in the calling process, where that is measured."""
 
 
 async def repeat(call: Call, callers: int, seconds: float) -> Turn:

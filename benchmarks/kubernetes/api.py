@@ -1,4 +1,4 @@
-"""A client of kube-apiserver that takes little processor time, since it shares the machine with what it measures."""
+"""A client of kube-apiserver that takes little CPU time, since it shares the machine with what it measures."""
 
 import json
 import re

@@ -94,7 +94,7 @@ class Scenario:
         began, cpu_before = time.monotonic(), sum(map(cpu_seconds, pids))
         self._write(create, range(self._objects), _WRITERS)
         self.figures["objects created a second"] = f"{self._objects / (time.monotonic() - began):,.0f}"
-        self.figures["processor time of the members meanwhile"] = f"{sum(map(cpu_seconds, pids)) - cpu_before:.1f} s"
+        self.figures["CPU time of the members meanwhile"] = f"{sum(map(cpu_seconds, pids)) - cpu_before:.1f} s"
         self.figures["memory of the largest member then"] = f"{max(map(memory_mb, pids)):,.0f} MB"
         self._begin_slow_list()
 

@@ -70,7 +70,7 @@ class Observation:
     cpu_s: dict[int, float] = field(default_factory=dict)
 
     def __str__(self) -> str:
-        """Memory and processor time are those of the node where they have grown most."""
+        """Memory and CPU time are those of the node where they have grown most."""
         before, peak = self.memory_before_mb, self.peak_memory_mb
         node = max(peak, key=lambda id: peak[id] - before[id])
         failed = f", {self.failed_writes} failed" if self.failed_writes else ""

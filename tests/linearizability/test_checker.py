@@ -331,7 +331,7 @@ def test_single_stale_read_in_a_long_history_is_found(seed: int, unknown: float)
 
 
 TARGET_SECONDS = 10.0
-"""Processor time of this process, so that a busy machine makes no difference."""
+"""CPU time of this process, so that a busy machine makes no difference."""
 
 LARGE = Shape(operations=20_000, clients=16, keys=10, values=0, unknown=0.02, writes=0.5)
 

@@ -15,7 +15,7 @@ from raftkv.core.storage.segment_format import (
 )
 from raftkv.tools.datadir.restore import read_backup
 from raftkv.tools.doctor.diagnosis import diagnose
-from raftkv.tools.doctor.view import look
+from raftkv.tools.doctor.view import examine_cluster
 from raftkv.wire.raft_pb2 import BackupRequest
 from raftkv.wire.raft_pb2_grpc import RaftNodeStub
 from tests.processes.test_catching_up import SMALL, wait_compacted, write
@@ -154,7 +154,7 @@ def test_members_compare_regularly_and_find_nothing_in_a_healthy_cluster(make_cl
 
     def writes_until_agreed():
         write(client, 5, "v" * 20)
-        for member in look(client).members:
+        for member in examine_cluster(client).members:
             assert not member.metric("raftkv_damaged_files_total")
             agreed.add(member.metric("raftkv_state_agreed_index"))
         return len(agreed - {0}) >= 3

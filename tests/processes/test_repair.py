@@ -8,7 +8,7 @@ from raftkv import Error
 from raftkv.core.storage.data_directory import read_identity
 from raftkv.core.storage.quarantine import MAX_FOLDERS
 from raftkv.tools.doctor.diagnosis import report_on
-from raftkv.tools.doctor.view import look
+from raftkv.tools.doctor.view import examine_cluster
 from tests.support.long_tests import slow_test, slow_variants
 from tests.support.processes import Cluster, Node, free_addresses, run, wait_until
 from tests.support.rolling import takes_over
@@ -147,7 +147,7 @@ def test_cluster_waits_for_the_only_copy_and_says_so(cluster):
         read(cluster, timeout=2)
     with cluster.client() as client:
         assert [row.id for row in client.status() if row.lacks_vote] == [wiped.id]
-        advice = {finding.name: finding.mend for finding in report_on(look(client)).findings}
+        advice = {finding.name: finding.mend for finding in report_on(examine_cluster(client)).findings}
     assert f"waits for member {intact.id}" in advice["no_majority"]
     status = run([*wiped.command()[:1], "-m", "raftkv", behind.address, "-c", "STATUS"], cluster.directory)
     assert f"waits for member {intact.id} ({intact.address})" in status.stdout

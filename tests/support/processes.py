@@ -31,7 +31,7 @@ ROOT: Final = Path(__file__).resolve().parents[2]
 
 
 def cpu_seconds(pid: int) -> float:
-    """The processor time that a process has used, which a busy machine does not lengthen. Needs Linux."""
+    """The CPU time that a process has used, which a busy machine does not lengthen. Needs Linux."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 

@@ -27,7 +27,7 @@ from raftkv.common.system.threads import new_thread
 _ROUND_WAIT: Final = 0.002
 """How many seconds an event loop with new inputs waits for another thread's rounds. If the loop kept reading instead,
 it would wake for each request and compete with the round for the interpreter's lock, which costs a leader a fifth of
-its processor time. The wait is limited so that the loop goes on serving reads during an unusually slow sync."""
+its CPU time. The wait is limited so that the loop goes on serving reads during an unusually slow sync."""
 _LONGEST_SLEEP: Final = 60.0
 """Upper limit for one wait, in seconds: the operating system rejects very long timeouts."""
 

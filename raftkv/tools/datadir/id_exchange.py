@@ -23,7 +23,7 @@ EXCHANGE_TIMEOUT_S: Final = 900
 """How long the commands wait for each other."""
 _RESPONSE_S: Final = 10.0
 _RETRY_PAUSE_S: Final = 0.2
-_QUESTION: Final = b"raftkv restore of member %d\n"
+_REQUEST: Final = b"raftkv restore of member %d\n"
 _CONFIRMATION: Final = b"fits\n"
 _REFUSAL: Final = b"no\n"
 _LINE_BYTES: Final = 64
@@ -53,18 +53,18 @@ def listen(address: str) -> socket.socket:
 def hand_out(listener: socket.socket, cluster_id: bytes, bump: int, members: Collection[int]) -> list[int]:
     """Give the id and the bump to these members. Returns those that have not taken them in time."""
     response = f"{cluster_id.hex()} {bump}\n" if bump else f"{cluster_id.hex()}\n"
-    waiting = {_QUESTION % member: member for member in members}
+    waiting = {_REQUEST % member: member for member in members}
     deadline = time.monotonic() + EXCHANGE_TIMEOUT_S
     while waiting and (left := deadline - time.monotonic()) > 0:
         listener.settimeout(left)
         with suppress(OSError), listener.accept()[0] as connection, connection.makefile("rb") as lines:
             connection.settimeout(_RESPONSE_S)
-            question = lines.readline(_LINE_BYTES)
-            connection.sendall(response.encode() if question in waiting else _REFUSAL)
+            request = lines.readline(_LINE_BYTES)
+            connection.sendall(response.encode() if request in waiting else _REFUSAL)
             # Allow a long time for the confirmation, since the member first writes its directory.
-            connection.settimeout(EXCHANGE_TIMEOUT_S if question in waiting else _RESPONSE_S)
-            if question in waiting and lines.readline(_LINE_BYTES) == _CONFIRMATION:
-                del waiting[question]
+            connection.settimeout(EXCHANGE_TIMEOUT_S if request in waiting else _RESPONSE_S)
+            if request in waiting and lines.readline(_LINE_BYTES) == _CONFIRMATION:
+                del waiting[request]
     return sorted(waiting.values())
 
 
@@ -84,7 +84,7 @@ def fetch[T](address: str, member: int, use: Callable[[bytes, int], T]) -> T:
                 continue
             # The first member's command responds only after it has written its own directory.
             connection.settimeout(EXCHANGE_TIMEOUT_S)
-            connection.sendall(_QUESTION % member)
+            connection.sendall(_REQUEST % member)
             response = lines.readline(_LINE_BYTES)
             if response == _REFUSAL:
                 advice = "give all the same addresses; to restore a member again, use --cluster-id and --bump-revision"

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from raftkv.client.client import Client
 from raftkv.common.rpc.tls.trust import is_signed_by
-from raftkv.tools.doctor.view import ExaminedMember, look
+from raftkv.tools.doctor.view import ExaminedMember, examine_cluster
 from raftkv.wire.raft_pb2 import Certificates
 
 
@@ -51,7 +51,7 @@ class MemberCertificates:
 
 def ask_members(client: Client) -> list[MemberCertificates]:
     """Return each member's report of its certificates. Takes about a second, and needs no leader."""
-    return [*map(reported_by, look(client).members)]
+    return [*map(reported_by, examine_cluster(client).members)]
 
 
 def reported_by(member: ExaminedMember) -> MemberCertificates:

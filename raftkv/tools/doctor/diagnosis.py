@@ -25,7 +25,7 @@ from raftkv.tools.doctor import (
 from raftkv.tools.doctor.finding_table import LEVELS, WARNING
 from raftkv.tools.doctor.production_checks import check_production
 from raftkv.tools.doctor.report import Finding, Report
-from raftkv.tools.doctor.view import ExaminedCluster, look
+from raftkv.tools.doctor.view import ExaminedCluster, examine_cluster
 
 CHECKS: Final[tuple[Callable[[ExaminedCluster], Iterable[Finding]], ...]] = (
     member_checks.check_clusters,
@@ -77,7 +77,7 @@ CHECKS: Final[tuple[Callable[[ExaminedCluster], Iterable[Finding]], ...]] = (
 
 
 def diagnose(client: Client, production: bool = False) -> Report:
-    return (production_report_on if production else report_on)(look(client))
+    return (production_report_on if production else report_on)(examine_cluster(client))
 
 
 def production_report_on(view: ExaminedCluster) -> Report:

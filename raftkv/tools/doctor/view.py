@@ -188,7 +188,7 @@ class ExaminedCluster:
         return [member for member in self.responding if member.id in ids]
 
 
-def look(client: Client) -> ExaminedCluster:
+def examine_cluster(client: Client) -> ExaminedCluster:
     """Examine all members. Takes a little longer than `PAUSE_S`, and a second more if a member does not respond."""
     members = ask_members(client, partial(examine, names_clients=True))
     view = ExaminedCluster(members, client, cluster_of(client).search.only_removed())

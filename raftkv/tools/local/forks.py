@@ -1,6 +1,6 @@
 """Starts programs quickly, and kills them when this process ends, even if it crashes.
 
-Importing a node's modules takes half a second of processor time. So one process, the launching process, imports them
+Importing a node's modules takes half a second of CPU time. So one process, the launching process, imports them
 once, and each program is a fork of it. A fork has its own arguments, environment and output, and can be paused and
 killed like any other process. Only settings that Python reads at its start can't be changed (PYTHONHASHSEED, -W).
 

@@ -57,7 +57,7 @@ class Browser:
         self._rest = b""
         self._pages: dict[str, Page] = {}
         self._blank: list[Page] = []
-        """Closed pages that can be used again: to make one takes a second of processor time."""
+        """Closed pages that can be used again: to make one takes a second of CPU time."""
 
     def __enter__(self) -> Self:
         return self

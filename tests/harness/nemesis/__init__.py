@@ -35,7 +35,7 @@ while 200 workers hold a job each. This last test needs an otherwise idle machin
     network.py       the network between the nodes, as the faults see it
     switch.py        ... in a sandbox: a switch for IP packets, in a process of its own
     proxy.py         ... elsewhere: a proxy for each ordered pair of nodes, in a process of its own
-    node_program.py  a node with these proxies, slow syncs or a quota of processor time
+    node_program.py  a node with these proxies, slow syncs or a quota of CPU time
     measure.py       how long a failover or a repair takes, and whether load causes elections
 
 Nodes, gRPC and disks are real, except that strace may delay or fail system calls. So a run can't be repeated event by

@@ -1,4 +1,4 @@
-"""Lasting conditions: distance, a thin or lossy link, slow syncs and a quota of processor time, on all members.
+"""Lasting conditions: distance, a thin or lossy link, slow syncs and a quota of CPU time, on all members.
 
 Unlike faults they never end: faults happen on top of them, and the cluster has to make progress under them.
 """

@@ -1,4 +1,4 @@
-"""raft_node.py on a machine that the nemesis controls: with proxies, slow syncs, or a quota of processor time.
+"""raft_node.py on a machine that the nemesis controls: with proxies, slow syncs, or a quota of CPU time.
 
 All of it happens in the node's own process, so it needs no rights, lasts across restarts, and leaves strace and SIGSTOP
 to the faults.

@@ -18,7 +18,7 @@ from tests.support.ports import free_ports_in_a_row
 
 class SecuredRun(Run):
     _first_faults = (renew_the_certificates, replace_a_machine, data_faults.wipe_data)
-    _operations_per_second = 60.0  # leaves processor time for the commands of the maintenance
+    _operations_per_second = 60.0  # leaves CPU time for the commands of the maintenance
 
     def _make_network(self) -> NetworkWithSpare:
         hosts = self._size + 1

@@ -45,7 +45,7 @@ GIVEN_UP: Final = "GIVEN_UP"
 LEDGER: Final = f"{KEYS}ledger/".encode()
 _LEDGER_SHARE: Final = 0.05
 _PAUSE_AFTER_FAILURE: Final = 0.05
-"""Seconds. A worker whose calls are refused leaves processor time to others."""
+"""Seconds. A worker whose calls are refused leaves CPU time to others."""
 
 _SHARES: Final = {Kind.GET: 40, Kind.SET: 30, Kind.COMPARE_AND_SET: 20, Kind.DELETE: 5, Kind.SET_IF_ABSENT: 5}
 """Percentages of the operations on shared keys."""

@@ -17,7 +17,7 @@ import pytest
 from raftkv import Client, Error, NotApplied, RaftNode
 from raftkv.common.protocol.relay import HEADER
 from raftkv.tools.doctor.member_checks import check_trust
-from raftkv.tools.doctor.view import look
+from raftkv.tools.doctor.view import examine_cluster
 from raftkv.wire import raft_pb2 as wire
 from tests.harness.nemesis.sandbox import furnish, run
 from tests.support.certificates import Authority
@@ -229,7 +229,7 @@ def translation(directory):
         site.client(SECONDS).set("k", "v")
 
         def findings():
-            return [str(each) for each in check_trust(look(site.client(SECONDS)))]
+            return [str(each) for each in check_trust(examine_cluster(site.client(SECONDS)))]
 
         [finding] = wait_until(findings, "DOCTOR names the member", SECONDS)
         assert "the calls of member 3 come from 203.0.113.3" in finding

@@ -61,7 +61,7 @@ class Report:
     """In virtual time."""
     counts: Counter[tuple[str, str]]
     cpu_seconds: float
-    """The processor time that the run took."""
+    """The CPU time that the run took."""
 
 
 class Simulation:

@@ -10,7 +10,7 @@ from kombu import Connection, Queue
 from raftkv import Absent, Put
 from raftkv.contrib.django import Cache
 from raftkv.contrib.limits import Storage
-from raftkv.tools.doctor.view import look
+from raftkv.tools.doctor.view import examine_cluster
 from tests.modules.contrib.celery.conftest import app, prefix, worker  # noqa: F401
 from tests.modules.contrib.test_django import finished, jobs, project  # noqa: F401
 from tests.support.long_tests import LONG, slow_test
@@ -27,7 +27,7 @@ _OF_A_PROGRAM = 15
 @pytest.fixture
 def check_limits(client):
     def usage():
-        return look(client).newest.labelled("raftkv_limit_used", "limit")
+        return examine_cluster(client).newest.labelled("raftkv_limit_used", "limit")
 
     def has_returned():
         print(before, after := usage())

@@ -23,7 +23,7 @@ def measure(title, samples):
     if rows:
         passes, seconds, steps = zip(*rows, strict=True)
         print(f"{title}: {sum(passes)} of {len(rows)} pass; steps: median {median(steps)}, at most {max(steps)}")
-        print(f"processor time: median {median(seconds):.1f} s, at most {max(seconds):.1f} s")
+        print(f"CPU time: median {median(seconds):.1f} s, at most {max(seconds):.1f} s")
 
 
 if __name__ == "__main__":

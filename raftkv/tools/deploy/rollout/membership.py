@@ -13,7 +13,7 @@ from raftkv.tools.deploy.folder import CLIENT_CA, Description, read_certificates
 from raftkv.tools.deploy.planning.observed import MemberState, ObservedState
 from raftkv.tools.doctor.certificates import MemberCertificates, is_issued_by, recent_clients, reported_by
 from raftkv.tools.doctor.folder_checks import peer_addresses
-from raftkv.tools.doctor.view import ExaminedCluster, look
+from raftkv.tools.doctor.view import ExaminedCluster, examine_cluster
 
 
 def with_members(observed: ObservedState, admin: Path) -> ObservedState:
@@ -21,7 +21,7 @@ def with_members(observed: ObservedState, admin: Path) -> ObservedState:
     try:
         with Client(profile=admin) as client:
             committed = max(row.commit_index for row in client.status())
-            view = look(client)
+            view = examine_cluster(client)
             addresses = peer_addresses(view)
     except WrongValue:
         raise
@@ -91,6 +91,7 @@ def lockouts(
         serial = client.certificate.serial_number
         trusted_now = [ca for side in sides if serial not in (side.revoked or ()) for ca in side.cas]
         trusted_then = () if serial in revoked else cas[-1:] if cluster.ca_step == "servers" else cas
-        is_served, will_be = (any(is_issued_by(certificate, ca) for ca in each) for each in (trusted_now, trusted_then))
-        if is_served and not will_be and serial not in of_machines and (serial, client.host) not in leaving:
+        is_trusted = any(is_issued_by(certificate, ca) for ca in trusted_now)
+        stays_trusted = any(is_issued_by(certificate, ca) for ca in trusted_then)
+        if is_trusted and not stays_trusted and serial not in of_machines and (serial, client.host) not in leaving:
             yield f"this locks out {client.name!r} at {client.host}, unless it already has a new profile"

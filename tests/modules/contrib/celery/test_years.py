@@ -12,7 +12,7 @@ import pytest
 from raftkv.common.rpc.tls.der import parse_pem
 from raftkv.tools.doctor.certificate_checks import check_certificates
 from raftkv.tools.doctor.diagnosis import diagnose
-from raftkv.tools.doctor.view import look
+from raftkv.tools.doctor.view import examine_cluster
 from tests.support.aging import age_certificates
 from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, wait_until
@@ -55,7 +55,7 @@ class Site:
 
     def warnings(self):
         with self.cluster.client() as client:
-            view = look(client)
+            view = examine_cluster(client)
         return " ".join([*(each.problem for each in check_certificates(view)), *(each.error for each in view.silent)])
 
     def copy_profile(self):

@@ -21,7 +21,7 @@ from raftkv.tools.doctor.certificates import (
     recent_clients,
 )
 from raftkv.tools.doctor.diagnosis import diagnose, production_report_on
-from raftkv.tools.doctor.view import look
+from raftkv.tools.doctor.view import examine_cluster
 from tests.support.certificates import LOCAL, Authority
 from tests.support.long_tests import slow_test
 from tests.support.processes import free_addresses, wait_until
@@ -53,7 +53,7 @@ class Site:
         return self.stack.enter_context(Client(profile=profile, timeout=30))
 
     def findings(self, client=None, check=check_certificates):
-        return [f"{each.level} {each.name}: {each.problem}" for each in check(look(client or self.root))]
+        return [f"{each.level} {each.name}: {each.problem}" for each in check(examine_cluster(client or self.root))]
 
 
 @pytest.fixture
@@ -75,7 +75,7 @@ def test_only_the_administrator_learns_whose_certificate_expires(site):
     start = "warning client_certificate:"
     assert site.findings() == [f"{start} clients' certificates: 'shop' (at 127.0.0.1) expires in 29 days"]
     assert site.findings(blog) == [f"{start} a client's certificate expires in 29 days"]
-    assert b"shop" not in look(blog).newest.reply.SerializeToString()
+    assert b"shop" not in examine_cluster(blog).newest.reply.SerializeToString()
     assert "only to an administrator" in ask_members(blog)[0].error
     site.client(site.profile("copy", "shop")).status()
     assert site.findings() == []
@@ -89,8 +89,10 @@ def test_certificates_of_one_day_are_reported_in_their_last_quarter(site, hours,
     site.client(site.profile("copy", "shop", days, age_days=age_days)).status()
     end = parse_pem(site.own.cert.read_bytes())[0].not_after
     name = "raftkv_certificate_expiry_timestamp_seconds"
-    wait_until(lambda: look(site.root).newest.metric(name, certificate="TLS_CERT") == end, "the node has reloaded")
-    found = [*check_certificates(look(site.root))]
+    wait_until(
+        lambda: examine_cluster(site.root).newest.metric(name, certificate="TLS_CERT") == end, "the node has reloaded"
+    )
+    found = [*check_certificates(examine_cluster(site.root))]
     expected = [(level, "certificate"), (level, "client_certificate")] if level else []
     assert [(each.level, each.name) for each in found] == expected
     assert all(re.search("expires in (5 hours|6 minutes)", each.problem) for each in found)
@@ -103,7 +105,7 @@ def test_intermediate_ca_that_expires_before_the_certificate_is_named_as_the_cau
     site.own.cert.write_bytes(cert.read_bytes() + team.ca.read_bytes())
     key.replace(site.own.key)
     wait_until(lambda: "TLS_CERT expires in" in str(site.findings()), "the node has reloaded")
-    [finding] = (each for each in check_certificates(look(site.root)) if each.name == "certificate")
+    [finding] = (each for each in check_certificates(examine_cluster(site.root)) if each.name == "certificate")
     assert "renew that CA first" in finding.mend
 
 
@@ -175,7 +177,7 @@ def test_recent_refusal_is_a_notice_without_production_too(site):
         site.client(shop).get("key")
     [finding] = wait_until(site.findings, "the node has got the alert")
     assert finding.startswith("notice refused_clients: because of a certificate, clients could not connect from 127.")
-    view = look(site.root)
+    view = examine_cluster(site.root)
     assert [each.name for each in production_report_on(view).findings].count("refused_clients") == 1
     for refusal in view.newest.reply.certificates.refusals:
         refusal.age_s = 1800

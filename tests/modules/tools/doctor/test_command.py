@@ -10,7 +10,7 @@ import pytest
 from raftkv import Client, Error
 from raftkv.testing.cluster import RaftCluster
 from raftkv.tools.doctor.diagnosis import diagnose
-from raftkv.tools.doctor.view import look
+from raftkv.tools.doctor.view import examine_cluster
 from raftkv.tools.shell.main import main
 from tests.harness.nemesis.conditions import Conditions, prepare
 from tests.harness.nemesis.proxy import ProxiedNetwork
@@ -104,7 +104,7 @@ def test_member_that_stops_during_the_examination_is_reported_like_a_stopped_one
         rows = client.status()
         cluster.leader().kill()
         monkeypatch.setattr(client, "status", lambda: rows)
-        [member] = look(client).members
+        [member] = examine_cluster(client).members
     assert member.error == "connection refused"
 
 

@@ -8,7 +8,7 @@ from raftkv.server.config import NodeConfig
 from raftkv.server.config.shared import describe_shared
 from raftkv.testing import RaftCluster
 from raftkv.tools.doctor.cluster_checks import check_settings
-from raftkv.tools.doctor.view import ExaminedCluster, look
+from raftkv.tools.doctor.view import ExaminedCluster, examine_cluster
 from tests.modules.tools.doctor.test_findings import cluster
 
 
@@ -76,6 +76,6 @@ def test_members_may_differ_in_their_own_names_paths_and_priorities(name, one, o
 def test_node_reports_its_settings(monkeypatch):
     monkeypatch.setattr("raftkv.tools.doctor.view.PAUSE_S", 0)
     with RaftCluster(1, settings={"CLIENT_CERTS": "off"}) as running:
-        [member] = look(running.client()).members
+        [member] = examine_cluster(running.client()).members
     assert member.reply.examination.other_settings["CLIENT_CERTS"] == "off"
     assert "CLIENT_CERTS" not in member.settings, "`settings` has only numbers and switches"

@@ -7,7 +7,7 @@ import pytest
 from raftkv import Client
 from raftkv.core.storage.durations import Durations
 from raftkv.server.node.monitors.recent import LATEST_S, RECENT_S, RecentCounts
-from raftkv.tools.doctor.view import look
+from raftkv.tools.doctor.view import examine_cluster
 
 SYNCS = "etcd_disk_wal_fsync_duration_seconds"
 BUGS = "raftkv_internal_errors_total"
@@ -93,7 +93,7 @@ def test_members_report_their_recent_figures_to_doctor(steady):
     steady.listeners[1].pools.bugs += 1
     with Client([*steady.addresses.values()]) as client:
         assert client.transfer_leadership(2) == 2
-        members = {member.id: member for member in look(client).members}
+        members = {member.id: member for member in examine_cluster(client).members}
     assert [members[id].recent_metric(BUGS) for id in (1, 2, 3)] == [1, 0, 0]
     assert members[2].recent_metric("raftkv_operator_transfers_total") == 1
     assert members[1].recent[f"{SYNCS}_count"] > 0

@@ -212,7 +212,7 @@ def test_doctor_names_each_culprit_and_still_passes(alice, root, say, monkeypatc
         election.campaign("me")
         assert ["as an election" in line for line in say("-c", "LOCKS a/").splitlines()] == [True, False]
         wait_until(lambda: " expired 1" in say("-c", "QUEUES"), "the job has expired")
-        seen = view.look(root)
+        seen = view.examine_cluster(root)
         findings = [*application_checks.check_applications(seen), *client_checks.check_denials(seen)]
         assert f" s by {me()} (" in say("-c", "QUEUES a/hung").partition("\n  job attempt 1 held for ")[2]
     expected = [
@@ -238,7 +238,11 @@ def test_doctor_counts_hung_and_failed_jobs_and_still_passes(alice, root, monkey
     alice.transaction(then=[queue.putting(number) for number in range(held + 2)])
     for job in [queue.take() for _ in range(held + 2)][:2]:
         job.release()
-    findings = [each for each in application_checks.check_applications(view.look(root)) if "a/counted" in each.problem]
+    findings = [
+        each
+        for each in application_checks.check_applications(view.examine_cluster(root))
+        if "a/counted" in each.problem
+    ]
     alice.delete_prefix("a/counted")
     hung, failed = findings
     assert count in hung.problem

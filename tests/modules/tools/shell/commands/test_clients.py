@@ -8,7 +8,7 @@ import pytest
 
 from raftkv import RaftNode
 from raftkv.tools.doctor.client_checks import check_denials
-from raftkv.tools.doctor.view import look
+from raftkv.tools.doctor.view import examine_cluster
 from raftkv.tools.shell.commands.clients import clients
 from raftkv.tools.shell.main import main
 from raftkv.wire import raft_pb2 as wire
@@ -62,7 +62,7 @@ def test_runs_of_a_cron_job_make_one_notice_and_hide_no_other_program(node, monk
     for pid in range(1, 301):
         table_of(node).note_denied(process(node, "cron.py", pid), 2, "get in 'a/'")
     table_of(node).note_denied(process(node, "billing.py", 999), 1, "set in 'b/'")
-    problems = [each.problem for each in check_denials(look(node.client(60)))]
+    problems = [each.problem for each in check_denials(examine_cluster(node.client(60)))]
     assert problems == [
         "300 processes of cron.py were denied 600 operations as user 'shop', last 0 s ago: get in 'a/', "
         "by web, process 1 (cron.py) at 10.0.0.1",
