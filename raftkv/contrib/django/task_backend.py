@@ -198,7 +198,10 @@ class TaskBackend(BaseTaskBackend):
 
     def _do(self, job: Job[str], worker_id: str, run: Run) -> None:
         entry = self._client.entry(self._key(job.id))
-        if entry is None or (record := json.loads(entry.value))["finished_at"]:
+        if entry is None:
+            LOG.warning("raftkv: task %s is dropped: its record in %sresults/ is gone", job.id, self._prefix)
+            return
+        if (record := json.loads(entry.value))["finished_at"]:
             return
         self._warn_of_eviction()
         if delay := _delay(record):

@@ -568,6 +568,14 @@ def test_task_that_the_worker_does_not_know_is_set_aside_and_runs_after_a_retry(
     assert finished(result).return_value == "aa"
 
 
+def test_worker_logs_that_it_drops_a_job_without_a_record(jobs, client, prefix, caplog):
+    result = jobs.repeat.enqueue("a", 2)
+    client.delete(f"{prefix}results/{result.id}")
+    result.task.get_backend().work("default", stop := threading.Event(), stop.set)
+    assert f"task {result.id} is dropped" in caplog.text
+    assert client.keys(prefix) == []
+
+
 async def discard_with_asyncio(url, name, id):
     async with AsyncClient(url) as client:
         await client.queue(name).failed.delete(id)
