@@ -776,7 +776,7 @@ def test_focus_goes_to_the_next_key_when_its_key_is_deleted_but_not_after_the_re
     client.delete("b")
     wait_for_rows(page, ["a", "c", "d"])
     assert focused(page, ".tree button") == "c"
-    page.run("document.activeElement.blur()")
+    page.run("setTimeout(() => document.body.append('')); document.activeElement.blur()")  # a change follows at once
     client.delete("c")
     wait_for_rows(page, ["a", "d"])
     assert focused(page, "body")

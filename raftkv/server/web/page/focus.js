@@ -30,8 +30,13 @@
     if (last && (activeElement === document.body || !isUsable(activeElement))) successorOf(last)?.focus({ preventScroll: true });
   };
 
+  const forgetIfReaderHasLeft = () => {
+    if (document.activeElement === document.body) last = null;
+  };
+
   document.addEventListener("focusin", ({ target }) => remember(target));
-  // The timer runs after `restore`. If nothing has the focus then, the reader has taken it away.
-  document.addEventListener("focusout", () => setTimeout(() => document.activeElement === document.body && (last = null)));
+  // The second microtask runs after `restore`, if a change of the page has taken the focus. A timer could also run after
+  // the next change, which would bring the focus back.
+  document.addEventListener("focusout", () => queueMicrotask(() => queueMicrotask(forgetIfReaderHasLeft)));
   new MutationObserver(restore).observe(document.body, { subtree: true, childList: true, attributeFilter: ["hidden", "disabled"] });
 })();
