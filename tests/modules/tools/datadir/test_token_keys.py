@@ -16,7 +16,7 @@ from tests.harness.etcd.snapshots import SAMPLES, unpacked
 from tests.modules.tools.datadir.test_restore import options_in
 from tests.support.etcd_calls import Calls
 from tests.support.long_tests import slow_test
-from tests.support.processes import ROOT, free_addresses, wait_until
+from tests.support.processes import ROOT, Cluster, free_addresses, wait_until
 from tests.support.programs import run_main
 from tests.support.releases import LAST_RELEASE, program_of
 
@@ -32,14 +32,18 @@ def address(tmp_path, monkeypatch):
     Path("etcd.db").write_bytes(unpacked(SAMPLES[-1])["snapshot"])
     [address] = free_addresses(1)
     with node(address, "old"):
-        with Client([address], 30) as client:
-            client.set("key", "saved")
-            client.backup("without-users")
-            client.users.add("root", "secret")
-            client.users.enable()
-        with Client([address], 30, **LOGIN) as root:
-            root.backup("backup")
+        make_backups(address)
     return address
+
+
+def make_backups(address):
+    with Client([address], 30) as client:
+        client.set("key", "saved")
+        client.backup("without-users")
+        client.users.add("root", "secret")
+        client.users.enable()
+    with Client([address], 30, **LOGIN) as root:
+        root.backup("backup")
 
 
 def node(address, directory):
@@ -128,9 +132,16 @@ def test_mirror_logs_in_again_at_the_restored_cluster(address):
 
 
 @slow_test
+@pytest.mark.builtin_transport  # the release has no other
 @pytest.mark.parametrize("file", ["backup", "etcd.db", "without-users"])
 def test_releases_that_would_write_different_keys_refuse_each_others_cluster_id(file, tmp_path):
     released = program_of(LAST_RELEASE, tmp_path / "released").parent
+    for name in "backup", "without-users":  # the last release can read only its own
+        Path(name).unlink()
+    with Cluster(tmp_path / "cluster", 1, SETTINGS) as cluster:
+        cluster.program = [str(released / "raft_node.py")]
+        cluster.start()
+        make_backups(cluster[1].address)
 
     def restore(project, member, directory, *options):
         words = ["restore", tmp_path / file, member, *TWO, "--data-dir", tmp_path / directory, *options]

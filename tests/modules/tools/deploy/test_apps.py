@@ -129,7 +129,7 @@ def test_command_completes_after_an_interruption_at_each_step(cluster, root, add
             assert limits(client) == {data: (100 << 10, False), cache: (10 << 10, True)}
         root.users.remove(name)
         root.users.remove_role(f"raftkv.app.{name}")
-    assert steps == 13
+    assert steps == 14
 
 
 def test_wrong_input_gets_one_line_and_changes_nothing(cluster, root, add):
