@@ -126,55 +126,61 @@ class Blocks:
     def __init__(self, store: object) -> None:
         """`store` identifies the client."""
         self.store = store
-        self._ticket: HeldTicket | None = None
+        self.ticket: HeldTicket | None = None
         """The latest ticket, from its acquisition until the program releases it, even if it is lost."""
-        self._open: list[Block] = []
+        self.open: dict[Block, None] = {}
 
-    def begin(self, owner: object = None) -> None:
-        """Begin a block in the current thread or task. With an `owner`, only the tickets of that thread or task guard
-        the block's writes."""
-        block = Block(self, owner)
-        self._open.append(block)
-        if (ticket := self._ticket) is not None and owner in (None, ticket.owner):
-            block.ticket = ticket
-        SCOPE.set(Scope([*_open_blocks(), block]))
-
-    def end(self) -> None:
-        """End the caller's innermost block. If the caller has none, end the latest one that another thread or task
-        began.
+    def innermost(self) -> Block | None:
+        """Return the caller's innermost block. If the caller has none, return the latest one that another thread or
+        task began.
         """
-        blocks = _open_blocks()
         thread = threading.get_ident()
-        for block in ([each for each in blocks if each.of is self and each.thread == thread] or self._open)[-1:]:
-            block.of = None
-            self._open.remove(block)
-        blocks = [block for block in blocks if block.of is not None]
-        SCOPE.set(Scope(blocks) if blocks else None)
+        blocks = [each for each in _open_blocks() if each.of is self and each.thread == thread] or [*self.open]
+        return blocks[-1] if blocks else None
 
     def note_acquisition(self, ticket: HeldTicket) -> None:
         """Let the ticket guard the blocks of its owner. The block of a former holder keeps its lost ticket."""
-        self._ticket = ticket
-        for block in self._open.copy():
+        self.ticket = ticket
+        for block in self.open.copy():
             if block.owner in (None, ticket.owner):
                 block.ticket = ticket
 
     def note_release(self) -> None:
         """Stop guarding writes with the latest ticket, which the program has released."""
-        for block in self._open.copy():
-            if block.ticket is self._ticket:
+        for block in self.open.copy():
+            if block.ticket is self.ticket:
                 block.ticket = None
-        self._ticket = None
+        self.ticket = None
 
 
 class Block:
+    """One `with` block of a lock or election."""
+
     __slots__ = ("of", "owner", "thread", "ticket")
 
-    def __init__(self, of: Blocks, owner: object) -> None:
+    def __init__(self, of: Blocks, owner: object = None) -> None:
+        """With an `owner`, only the tickets of that thread or task guard the block's writes."""
         self.of: Blocks | None = of
         """The blocks of the lock or election that this block belongs to; None once the block has ended."""
         self.owner = owner
         self.thread = threading.get_ident()
         self.ticket: HeldTicket | None = None
+
+    def begin(self) -> None:
+        """Begin the block in the current thread or task."""
+        assert self.of is not None
+        self.of.open[self] = None
+        if (ticket := self.of.ticket) is not None and self.owner in (None, ticket.owner):
+            self.ticket = ticket
+        SCOPE.set(Scope([*_open_blocks(), self]))
+
+    def end(self) -> None:
+        """End the block. This is idempotent, so that the caller can repeat it after an interrupt (interrupts.py)."""
+        if (of := self.of) is not None:
+            of.open.pop(self, None)
+            self.of = None
+        blocks = _open_blocks()
+        SCOPE.set(Scope(blocks) if blocks else None)
 
 
 class Scope:

@@ -4,10 +4,10 @@ They are compatible with the elections of etcd's Go package `concurrency` and of
 a queue, as for a lock: each creates a key that holds its value, and the candidate with the oldest key leads.
 """
 
-from collections.abc import AsyncIterator, Coroutine, Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import Any, Self
+from typing import Self
 
 from raftkv.client.arguments import Seconds, as_bytes, checked_wait
 from raftkv.client.coordination.holds.holding import AsyncHolding, Holding
@@ -16,7 +16,7 @@ from raftkv.client.coordination.holds.locks import LockTicket
 from raftkv.client.coordination.holds.tickets import Ticket
 from raftkv.client.coordination.holds.waiting import Waiter
 from raftkv.client.errors import NotApplied, NotHeld
-from raftkv.client.guards import Blocks, unguarded
+from raftkv.client.guards import Block, Blocks, unguarded
 from raftkv.client.store import RemoteStore
 from raftkv.client.watches.change import next_change
 from raftkv.common.protocol.lock_keys import bounds, key_of
@@ -69,22 +69,18 @@ class AsyncElection(AsyncHolding):
         return _Candidacy(self._renewer, self._wait_queue, self._name, self._ttl, value)
 
     async def __aenter__(self) -> Self:
-        self.begin_block()
+        if block := self.prepare_block():
+            block.begin()
         return self
 
-    def begin_block(self) -> None:
+    def prepare_block(self) -> Block | None:
+        """Return a block in which the leadership guards the caller's writes, or None if it guards none."""
         if self._wait_queue.held() is None:  # ignore a leadership that ended before the block
             self._latest = None
             self._stop_guarding()
-        if self._blocks is not None:
-            self._blocks.begin()
+        return None if self._blocks is None else Block(self._blocks)
 
-    def end_block(self, has_failed: bool) -> Coroutine[Any, Any, None]:
-        if self._blocks is not None:
-            self._blocks.end()
-        return self._resign_if_leading()
-
-    async def _resign_if_leading(self) -> None:
+    async def end_block(self, has_failed: bool) -> None:
         """Resign if this program leads. Raises NotHeld if the latest leadership was lost."""
         latest = self._latest
         self._latest = None
@@ -169,8 +165,15 @@ class Election(Holding[AsyncElection]):
     """
 
     def __enter__(self) -> Self:
-        self._twin.begin_block()
-        return self
+        block = self._twin.prepare_block()
+        try:
+            if block:
+                block.begin()
+            return self
+        except BaseException:
+            if block:
+                block.end()
+            raise
 
     # Generated from AsyncElection by scripts/generate_blocking.py, up to the end of the class:
     # campaign(_acquiring), proclaim, resign, leader, observe, is_leader

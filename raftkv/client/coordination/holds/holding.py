@@ -17,7 +17,7 @@ from raftkv.client.coordination.holds.leases import INHERITED, LeaseRenewer, OnL
 from raftkv.client.coordination.holds.tickets import Ticket, WaitQueue
 from raftkv.client.coordination.holds.waiting import Stop
 from raftkv.client.errors import Error, NotHeld
-from raftkv.client.guards import Blocks, unguarded
+from raftkv.client.guards import Block, Blocks, unguarded
 from raftkv.client.inheritance import keep, renewal_lock
 from raftkv.client.portal import Blocking
 from raftkv.client.runtime.atomics import LazyAttribute
@@ -36,11 +36,17 @@ class AsyncReleasing:
     """
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if block := self.ending_block():
+            block.end()
         try:
             await self.end_block(has_failed=kind is not None)
         except Error as error:
             if kind is None and not isinstance(error, self.ignored_errors):
                 raise
+
+    def ending_block(self) -> Block | None:
+        """Return the guarded block that the caller is about to leave, if any."""
+        return None
 
     def end_block(self, has_failed: bool) -> Coroutine[Any, Any, None]:
         return self.release()
@@ -204,6 +210,9 @@ class AsyncHolding(AsyncReleasing):
         else:
             await closing(ticket, ticket.release())
 
+    def ending_block(self) -> Block | None:
+        return None if self._blocks is None else self._blocks.innermost()
+
     def _stop_guarding(self) -> None:
         """Stop guarding writes. Call this before the ticket is closed, since the next thread or task may then acquire
         the lock.
@@ -280,12 +289,20 @@ class Releasing[R: AsyncReleasing](Blocking[R]):
             raise
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        holds = None
+        block = holds = None
         try:
+            block = self._twin.ending_block()
             holds = self._twin.holds_after_block()
+            if block:
+                block.end()
             self._portal.call(self._twin.end_block(has_failed=kind is not None))
         except BaseException as error:
-            self._twin.unwind(self._twin.holds_after_block() if holds is None else holds)
+            if holds is None:
+                block = self._twin.ending_block()
+                holds = self._twin.holds_after_block()
+            if block:
+                block.end()
+            self._twin.unwind(holds)
             if not isinstance(error, self._twin.ignored_errors if kind is None else Error):
                 raise
 

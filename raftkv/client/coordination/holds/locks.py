@@ -18,7 +18,7 @@ from raftkv.client.coordination.holds.leases import LeaseRenewer, OnLost
 from raftkv.client.coordination.holds.tickets import Ticket, WaitQueue
 from raftkv.client.coordination.holds.waiting import Waiter
 from raftkv.client.errors import NotHeld
-from raftkv.client.guards import Blocks
+from raftkv.client.guards import Block, Blocks
 from raftkv.common.protocol import signatures as ops
 from raftkv.common.protocol.lock_keys import HOLDERS, key_of
 from raftkv.common.protocol.operations import TRY_NOW
@@ -106,7 +106,8 @@ class AsyncLock(AsyncHolding):
 
     async def __aenter__(self) -> Self:
         await self.acquire()
-        self.begin_guarding()
+        if block := self.new_block():
+            block.begin()
         return self
 
     async def acquire(self, blocking: bool = True, timeout: Seconds | None = -1) -> bool:
@@ -138,14 +139,11 @@ class AsyncLock(AsyncHolding):
         await self.acquire()
         self._open_blocks.append(self._caller())
 
-    def begin_guarding(self) -> None:
-        """Make the caller's writes conditional on the lock that it has just acquired, until its block ends."""
-        if self._blocks is not None:
-            self._blocks.begin(self._caller())
+    def new_block(self) -> Block | None:
+        """Return a block in which the lock guards the caller's writes, or None if it guards none."""
+        return None if self._blocks is None else Block(self._blocks, self._caller())
 
     def end_block(self, has_failed: bool) -> Coroutine[Any, Any, None]:
-        if self._blocks is not None:
-            self._blocks.end()
         if blocks := self._open_blocks:
             if (caller := self._caller()) in blocks:
                 blocks.remove(caller)
@@ -210,11 +208,15 @@ class Lock(Holding[AsyncLock]):
     def __enter__(self) -> Self:
         twin = self._twin
         holds = twin.count_holds()
+        block = twin.new_block()
         try:  # as in `_acquiring`, but the block has to begin in the caller's own context
             self._portal.call(twin.enter_block() if twin.is_reentrant else twin.acquire())
-            twin.begin_guarding()
+            if block:
+                block.begin()
             return self
         except BaseException:
+            if block:
+                block.end()
             twin.unwind(holds)
             raise
 

@@ -6,7 +6,7 @@ import itertools
 import shutil
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from uuid import uuid4
 
 import pytest
@@ -78,6 +78,37 @@ def test_interrupt_of_an_inner_block_leaves_the_outer_one_its_lock(client, name,
             assert lock.locked()
         assert not lock.locked()
     assert line > 20
+
+
+def interrupt_enter(unheld, line):
+    """Returns False if `__enter__` has fewer lines."""
+    try:
+        with at_line(line, interrupt):
+            unheld.__enter__()
+    except Interrupted:
+        return True
+    unheld.__exit__(None, None, None)
+    return False
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.parametrize("step", ["exit", "enter"])
+@pytest.mark.parametrize("kind", ["lock", "election"])
+@slow_variants
+def test_interrupted_block_does_not_guard_the_writes_after_it(client, name, kind, step, lines):
+    for line in lines:
+        if step == "exit":
+            was_interrupted = interrupt_exit(held := hold(client, kind, name), line)
+        else:
+            was_interrupted = interrupt_enter(held := getattr(client, kind)(name, ttl=600), line)
+        if not was_interrupted:
+            break
+        assert held.acquire() if kind == "lock" else held.campaign()
+        client.delete(held.compare().key)
+        client.set(f"written-{name}", str(line))  # a block that is still open would refuse this
+        with suppress(NotHeld):
+            held.release() if kind == "lock" else held.resign()
+    assert line > 10
 
 
 def assert_powerless(client, held, key):
