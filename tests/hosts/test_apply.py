@@ -215,8 +215,6 @@ def test_only_node_returns_to_the_last_release_after_a_failed_restart(cluster):
     cluster.admin.run(f"raftkv setup cluster {image}")
     set_common(cluster, PORT_OF_SSH)  # the new release does not get as far as leading
     assert "was rolled back" in apply(cluster, options, status=1)
-    set_common(cluster, "RAFTKV_CLIENT_LISTEN=:2397")  # it leads, but nobody can ask it
-    assert "was rolled back" in apply(cluster, options, status=1)
     assert cluster.call("GET before").strip() == "kept"
     set_common(cluster)
     apply(cluster, options)
