@@ -152,6 +152,12 @@ class AsyncLock(AsyncHolding):
                 return self._end_block_of_other_thread()
         return self.release()
 
+    def unwind(self, holds: int) -> None:
+        super().unwind(holds)
+        caller = self._caller()
+        while self._open_blocks.count(caller) > max(holds, 0):
+            self._open_blocks.remove(caller)
+
     async def _end_block_of_other_thread(self) -> None:
         """End a block of a reentrant lock that another thread has entered: release one level, and raise NotHeld.
 

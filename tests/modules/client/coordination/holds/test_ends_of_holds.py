@@ -80,6 +80,17 @@ def test_interrupt_of_an_inner_block_leaves_the_outer_one_its_lock(client, name,
     assert line > 20
 
 
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+def test_thread_can_end_the_block_of_another_one_after_an_interrupt_of_its_own(client, name):
+    lock = client.lock(name, reentrant=True)
+    assert interrupt_exit(lock.__enter__(), 1)
+    with ThreadPoolExecutor(1) as other:
+        other.submit(lock.__enter__).result()
+        with pytest.raises(NotHeld, match="began on one thread and ended on another"):
+            lock.__exit__(None, None, None)
+    assert not lock.locked()
+
+
 def interrupt_enter(unheld, line):
     """Returns False if `__enter__` has fewer lines."""
     try:
