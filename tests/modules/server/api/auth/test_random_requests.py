@@ -6,7 +6,6 @@ and all keys between this one and the next letter.
 
 import random
 from collections.abc import Iterator
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -15,7 +14,7 @@ from raftkv.common.protocol.operations import Code, Operation, encode_operations
 from raftkv.common.protocol.requests import RequestKind, put_operation, request_operation
 from raftkv.core.state.auth.auth import Auth, AuthRole, User
 from raftkv.core.state.etcd.leases import LeaseRecord, Leases
-from raftkv.core.state.store import Store
+from raftkv.core.state.machine import StateMachine
 from raftkv.server.services.auth.batches import authorize_batch, denied_keys
 from raftkv.server.services.auth.callers import Caller
 from raftkv.server.services.auth.permissions import permissions_of
@@ -145,10 +144,11 @@ def callers(rng: random.Random, leases: Leases) -> Iterator[tuple[Caller, set[Pa
     roles, allowed = random_roles(rng)
     users = {str(number): frozenset(rng.sample("xyz", number)) for number in range(4)}
     auth = Auth(enabled=True, users={name: User(b"", own) for name, own in users.items()}, roles=roles)
+    state = StateMachine()
+    state.leases, state.auth = leases, auth
     for name, own in users.items():
         rights = auth.rights(name)
         assert rights is not None
-        state = SimpleNamespace(leases=leases, auth=auth, quotas=Store().quotas)
         yield Caller(name, rights, auth, state), set().union(*map(allowed.get, own))
 
 
