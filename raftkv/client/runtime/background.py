@@ -122,7 +122,8 @@ class Background:
             return
         self._current = task
         try:
-            resume = partial(coroutine.throw, CancelledError()) if cancels else partial(coroutine.send, None)
+            # Pass the class: an instance in `resume` would form a cycle with its traceback, which has this frame.
+            resume = partial(coroutine.throw, CancelledError) if cancels else partial(coroutine.send, None)
             resume() if task.context is None else task.context.run(resume)
             return
         except StopIteration as end:
