@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from raftkv import AsyncClient, Client, NotApplied
+from raftkv import AsyncClient, Client, NotApplied, Put
 from raftkv.client.watches.hub import hub_of
 from tests.support.interrupts import Interrupted, at_line, interrupt
 from tests.support.long_tests import slow_test
@@ -88,6 +88,20 @@ def test_interrupts_lose_and_repeat_no_event(client):
                 except Interrupted:
                     pass
     assert [int(event.value) for event in events] == list(range(200))
+
+
+def test_next_returns_an_event_that_an_earlier_read_has_just_delivered(client):
+    """An interrupted read may still deliver events while the next one begins. Here the interrupt itself reads."""
+
+    def read_first_of_two():
+        client.transaction(then=[Put("late/a", ""), Put("late/b", "")])
+        assert watch.next(20).key == b"late/a"
+
+    with client.watch(prefix="late/") as watch:
+        for line in range(1, 20):
+            with at_line(line, read_first_of_two):
+                event = watch.next(20)
+            assert event.key == b"late/b"
     gc.collect()  # a coroutine that was never begun must not warn in a later test
 
 
