@@ -156,7 +156,7 @@ class Blocks:
 class Block:
     """One `with` block of a lock or election."""
 
-    __slots__ = ("of", "owner", "thread", "ticket")
+    __slots__ = ("guard", "of", "owner", "thread", "ticket")
 
     def __init__(self, of: Blocks, owner: object = None) -> None:
         """With an `owner`, only the tickets of that thread or task guard the block's writes."""
@@ -165,6 +165,9 @@ class Block:
         self.owner = owner
         self.thread = threading.get_ident()
         self.ticket: HeldTicket | None = None
+        self.guard: Guard | None = None
+        """The guard of the latest write for which this was the innermost block. Consecutive writes share this object,
+        so their request needs only one guard."""
 
     def begin(self) -> None:
         """Begin the block in the current thread or task."""
@@ -179,6 +182,7 @@ class Block:
         if (of := self.of) is not None:
             of.open.pop(self, None)
             self.of = None
+        self.ticket = self.guard = None  # a timer or a connection may keep a copy of the block's context
         blocks = _open_blocks()
         SCOPE.set(Scope(blocks) if blocks else None)
 
@@ -186,15 +190,12 @@ class Block:
 class Scope:
     """The blocks that a context is in, outermost first. Only those of the current thread guard a write."""
 
-    __slots__ = ("_guard", "blocks", "works_for")
+    __slots__ = ("blocks", "works_for")
 
     def __init__(self, blocks: Sequence[Block], works_for: int | None = None) -> None:
         self.blocks = blocks
         self.works_for = works_for
         """The id of the thread whose blocks apply instead of the current thread's, if any."""
-        self._guard: Guard | None = None
-        """The latest result of `guard_of`. Consecutive writes share this object, so their request needs only one guard.
-        """
 
     def guard_of(self, store: object, code: int, key: bytes, value: bytes) -> Guard | None:
         """Return the guard for a call of the client with this store, or None if the call needs none."""
@@ -211,9 +212,9 @@ class Scope:
         ]
         if not tickets:
             return None
-        guard = self._guard
+        guard = self.blocks[-1].guard
         if guard is None or guard.tickets != tickets:
-            guard = self._guard = Guard(tickets)
+            guard = self.blocks[-1].guard = Guard(tickets)
         return guard
 
     def lost_guard(self, store: object) -> Guard | None:

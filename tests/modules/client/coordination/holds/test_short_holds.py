@@ -1,5 +1,6 @@
 """A hold pays only for what happens to it, and leaves nothing for the garbage collector."""
 
+import asyncio
 import gc
 import itertools
 import threading
@@ -90,9 +91,10 @@ def test_holds_are_freed_without_the_garbage_collector(client, name, alive, use)
 async def test_holds_of_tasks_are_freed_without_the_garbage_collector(addresses, name, alive):
     async with AsyncClient(addresses) as client:
         async with client.lock(name):
+            asyncio.get_running_loop().call_later(600, print)  # it keeps a copy of the block's context
             await client.queue(name).put("job")
             await (await client.queue(name).take()).ack()
-        wait_until(lambda: alive() == 0, "all tickets and leases are freed")
+        await asyncio.to_thread(wait_until, lambda: alive() == 0, "all tickets and leases are freed")
 
 
 def test_event_that_is_first_used_after_the_loss_is_set_until_the_next_acquisition(client, name):
