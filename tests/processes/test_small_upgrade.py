@@ -51,10 +51,10 @@ def overwriting(client, keys):
     assert len(client.keys("pages/")) >= keys
 
 
-def roll(cluster, client, program, keys):
+def roll(cluster, client, program, count, keys):
     cluster.program = program
     with overwriting(client, keys):
-        restart_each(cluster)
+        restart_each(cluster, count=count)
     print(f"the limit is {limit_of(cluster) / MIB:.0f} MiB")
 
 
@@ -67,7 +67,7 @@ def test_a_full_store_in_containers_of_256_mib(cluster, programs):
         stored, refusal = write_pages(client, 5000, keys=5000)
         assert "memory" in str(refusal)
         limit = limit_of(cluster)
-        for program in new, old, new:
-            roll(cluster, client, program, stored - 100)  # the last ones may have been refused
+        for program, count in (new, 2), (old, 2), (new, 3):  # the upgrade of the last member ends the way back
+            roll(cluster, client, program, count, stored - 100)  # the last ones may have been refused
             assert limit_of(cluster) == limit
         machines.check()

@@ -70,10 +70,12 @@ class Writers:
                 self.noticed.failed.append(f"{error.code}: {error}")
 
 
-def restart_each(cluster: Cluster, stopped: Callable[[Node, Finished], None] = lambda node, finished: None) -> None:
+def restart_each(
+    cluster: Cluster, stopped: Callable[[Node, Finished], None] = lambda node, finished: None, count: int | None = None
+) -> None:
     """Restart one node after the other with SIGTERM, and wait until each has caught up. `stopped` is called at the end
-    of each process."""
-    for node in cluster.nodes:
+    of each process. With a `count`, only the first nodes restart."""
+    for node in cluster.nodes[:count]:
         stopped(node, node.stop())
         node.start()
         wait_until(lambda node=node: has_caught_up(cluster, node), f"{node} has caught up")  # type: ignore[misc]
