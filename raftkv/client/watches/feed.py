@@ -5,7 +5,7 @@ events, the client begins it again where it ended, and the member sends the miss
 """
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sized
 from functools import partial
 from itertools import dropwhile, filterfalse
 from operator import attrgetter
@@ -105,12 +105,12 @@ class Feed(RemoteWatcher):
         if self._error is not None:
             raise self._error._copy()
 
-    async def wait(self, timeout: float | None = None) -> bool:
-        """Wait until there are events. Returns False if there are none after `timeout` seconds. Raises the error with
-        which the watch has ended, if it has."""
+    async def wait(self, timeout: float | None = None, buffer: Sized = ()) -> bool:
+        """Wait until there are events, here or in the reader's own `buffer`. Returns False if there are none after
+        `timeout` seconds. Raises the error with which the watch has ended, if it has."""
         until = NEVER if timeout is None else monotonic() + timeout
         has_time = True
-        while not self.events:
+        while not (self.events or buffer):
             if self._error is not None:
                 raise self._error._copy()
             if not has_time:

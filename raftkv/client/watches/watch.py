@@ -99,10 +99,8 @@ class AsyncWatch:
     async def read_into(self, events: deque[Event], timeout: float | None = None) -> bool:
         """Wait for events, and move all that have arrived to `events`. Returns False if there are none within `timeout`
         seconds."""
-        if events:  # an interrupted call has added them after the caller looked
-            return True
         feed = self._opened()
-        has_events = await feed.wait(timeout)
+        has_events = await feed.wait(timeout, events)  # another thread's call, or an interrupted one, may fill it
         events.extend(feed.pop_all())
         return has_events
 

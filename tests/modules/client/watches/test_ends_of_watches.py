@@ -88,6 +88,7 @@ def test_interrupts_lose_and_repeat_no_event(client):
                 except Interrupted:
                     pass
     assert [int(event.value) for event in events] == list(range(200))
+    gc.collect()  # a coroutine that was never begun must not warn in a later test
 
 
 def test_next_returns_an_event_that_an_earlier_read_has_just_delivered(client):
@@ -102,7 +103,14 @@ def test_next_returns_an_event_that_an_earlier_read_has_just_delivered(client):
             with at_line(line, read_first_of_two):
                 event = watch.next(20)
             assert event.key == b"late/b"
-    gc.collect()  # a coroutine that was never begun must not warn in a later test
+
+
+def test_two_waiting_threads_get_one_event_each_of_a_transaction(client):
+    with ThreadPoolExecutor(2) as pool, client.watch(prefix="pair/") as watch:
+        for _ in range(10):
+            readers = [pool.submit(watch.next) for _ in range(2)]
+            client.transaction(then=[Put("pair/a", ""), Put("pair/b", "")])
+            assert {reader.result(20).key for reader in readers} == {b"pair/a", b"pair/b"}
 
 
 async def test_cancelled_task_loses_no_event(addresses):
