@@ -156,10 +156,10 @@ class Watch(Blocking[AsyncWatch]):
     def close(self) -> None:
         """End the watch. Loops over it end, too."""
         self._is_closed = True
-        self._events.clear()
         if not self._twin._is_inherited():
             with suppress(NotApplied):  # the client is closed, and all its watches with it
                 self._portal.run(self._twin.close())
+        self._events.clear()  # last, or another thread could read later events in place of these
 
     # Generated from AsyncWatch by scripts/generate_blocking.py, up to the end of the class:
     # age

@@ -7,6 +7,7 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import pytest
 
@@ -103,6 +104,21 @@ def test_next_returns_an_event_that_an_earlier_read_has_just_delivered(client):
             with at_line(line, read_first_of_two):
                 event = watch.next(20)
             assert event.key == b"late/b"
+
+
+def test_reader_skips_no_event_while_the_watch_is_being_closed(client):
+    def read():
+        with suppress(NotApplied):
+            keys.append(watch.next(20).key)
+
+    for line in range(1, 12):
+        watch = client.watch(prefix="closing/")
+        client.transaction(then=[Put("closing/a", ""), Put("closing/b", "")])
+        keys = [watch.next(20).key]
+        client.set("closing/c", "")
+        with at_line(line, read):
+            watch.close()
+        assert keys in ([b"closing/a"], [b"closing/a", b"closing/b"])
 
 
 def test_two_waiting_threads_get_one_event_each_of_a_transaction(client):
