@@ -45,4 +45,4 @@ async def next_change(
     finally:
         hub.remove(watcher)
     if watcher.signal.value is not None:
-        raise watcher.signal.value
+        raise watcher.signal.value._copy()
