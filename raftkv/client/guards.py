@@ -124,7 +124,7 @@ class Blocks:
     """The open `with` blocks of one lock or election, and the tickets that guard their writes."""
 
     def __init__(self, store: object) -> None:
-        """`store` identifies the client."""
+        """`store` identifies the client. With None, the blocks guard no write."""
         self.store = store
         self.ticket: HeldTicket | None = None
         """The latest ticket, from its acquisition until the program releases it, even if it is lost."""
@@ -209,12 +209,13 @@ class Scope:
             and of.store is store
             and block.thread == thread
             and (ticket := block.ticket) is not None
+            and (innermost := block)
         ]
         if not tickets:
             return None
-        guard = self.blocks[-1].guard
+        guard = innermost.guard
         if guard is None or guard.tickets != tickets:
-            guard = self.blocks[-1].guard = Guard(tickets)
+            guard = innermost.guard = Guard(tickets)
         return guard
 
     def lost_guard(self, store: object) -> Guard | None:

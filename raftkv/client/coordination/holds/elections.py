@@ -69,18 +69,18 @@ class AsyncElection(AsyncHolding):
         return _Candidacy(self._renewer, self._wait_queue, self._name, self._ttl, value)
 
     async def __aenter__(self) -> Self:
-        if block := self.prepare_block():
+        if block := self.new_block():
             block.begin()
         return self
 
-    def prepare_block(self) -> Block | None:
+    def new_block(self) -> Block | None:
         """Return a block in which the leadership guards the caller's writes, or None if it guards none."""
         if self._wait_queue.held() is None:  # ignore a leadership that ended before the block
             self._latest = None
             self._stop_guarding()
         return None if self._blocks is None else Block(self._blocks)
 
-    async def end_block(self, has_failed: bool) -> None:
+    async def end_block(self, has_failed: bool, block: Block | None = None) -> None:
         """Resign if this program leads. Raises NotHeld if the latest leadership was lost."""
         latest = self._latest
         self._latest = None
@@ -165,7 +165,7 @@ class Election(Holding[AsyncElection]):
     """
 
     def __enter__(self) -> Self:
-        block = self._twin.prepare_block()
+        block = self._twin.new_block()
         try:
             if block:
                 block.begin()

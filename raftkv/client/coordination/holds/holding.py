@@ -45,10 +45,11 @@ class AsyncReleasing:
                 raise
 
     def ending_block(self) -> Block | None:
-        """Return the guarded block that the caller is about to leave, if any."""
+        """Return the block that the caller is about to leave, if any."""
         return None
 
-    def end_block(self, has_failed: bool) -> Coroutine[Any, Any, None]:
+    def end_block(self, has_failed: bool, block: Block | None = None) -> Coroutine[Any, Any, None]:
+        """Release the hold of a `with` block. Only a thread passes the `block` that it has ended."""
         return self.release()
 
     async def release(self) -> None:
@@ -75,7 +76,7 @@ class AsyncHolding(AsyncReleasing):
 
     is_reentrant = False
     _blocks: Blocks | None = None
-    """The `with` blocks whose writes this object guards; None if it guards none."""
+    """The open `with` blocks; None if the object needs no record of them."""
     _not_held = "not held: it was never acquired, or has been released"
     lost = LazyAttribute[asyncio.Event](lambda self: self._renewer.new_loss(self._wait_queue.is_expired))
     """An event that is set when this holder loses its lock, leadership or job, because the lease has ended or the
@@ -295,7 +296,7 @@ class Releasing[R: AsyncReleasing](Blocking[R]):
             holds = self._twin.holds_after_block()
             if block:
                 block.end()
-            self._portal.call(self._twin.end_block(has_failed=kind is not None))
+            self._portal.call(self._twin.end_block(has_failed=kind is not None, block=block))
         except BaseException as error:
             if holds is None:
                 block = self._twin.ending_block()

@@ -97,12 +97,13 @@ class AsyncLock(AsyncHolding):
         guard: bool = False,
     ) -> None:
         super().__init__(renewer, name, on_lost)
-        self._blocks = None if guard is False else Blocks(renewer.store)
+        if guard is not False:
+            self._blocks = Blocks(renewer.store)
+        elif reentrant:
+            self._blocks = Blocks(None)  # `end_block` needs the thread that has entered a block
         self._ttl = ttl
         self.is_reentrant = reentrant
         self._claim = claim
-        self._open_blocks: list[object] = []
-        """For each `with` block of a reentrant `Lock`, the thread that has entered it."""
 
     async def __aenter__(self) -> Self:
         await self.acquire()
@@ -135,28 +136,16 @@ class AsyncLock(AsyncHolding):
         """
         return self.is_held()
 
-    async def enter_block(self) -> None:
-        await self.acquire()
-        self._open_blocks.append(self._caller())
-
     def new_block(self) -> Block | None:
-        """Return a block in which the lock guards the caller's writes, or None if it guards none."""
+        """Return a block for the caller, or None if the lock keeps no record of its blocks."""
         return None if self._blocks is None else Block(self._blocks, self._caller())
 
-    def end_block(self, has_failed: bool) -> Coroutine[Any, Any, None]:
-        if blocks := self._open_blocks:
-            if (caller := self._caller()) in blocks:
-                blocks.remove(caller)
-            elif (ticket := self._wait_queue.held()) and ticket.owner in blocks:
-                blocks.remove(ticket.owner)
+    def end_block(self, has_failed: bool, block: Block | None = None) -> Coroutine[Any, Any, None]:
+        if self.is_reentrant and block and block.owner != self._caller():
+            ticket = self._wait_queue.held()
+            if ticket and ticket.owner == block.owner:
                 return self._end_block_of_other_thread()
         return self.release()
-
-    def unwind(self, holds: int) -> None:
-        super().unwind(holds)
-        caller = self._caller()
-        while self._open_blocks.count(caller) > max(holds, 0):
-            self._open_blocks.remove(caller)
 
     async def _end_block_of_other_thread(self) -> None:
         """End a block of a reentrant lock that another thread has entered: release one level, and raise NotHeld.
@@ -216,7 +205,7 @@ class Lock(Holding[AsyncLock]):
         holds = twin.count_holds()
         block = twin.new_block()
         try:  # as in `_acquiring`, but the block has to begin in the caller's own context
-            self._portal.call(twin.enter_block() if twin.is_reentrant else twin.acquire())
+            self._portal.call(twin.acquire())
             if block:
                 block.begin()
             return self

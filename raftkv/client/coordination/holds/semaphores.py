@@ -19,6 +19,7 @@ from raftkv.client.coordination.holds.leases import LeaseRenewer, OnLost
 from raftkv.client.coordination.holds.locks import AsyncLock, Lock
 from raftkv.client.coordination.holds.permits import Group, Permits, newest
 from raftkv.client.errors import NotHeld
+from raftkv.client.guards import Block
 from raftkv.client.inheritance import renewal_lock
 from raftkv.client.keys.entries import checked_number
 from raftkv.client.runtime.interrupts import call_locked
@@ -97,7 +98,7 @@ class AsyncSemaphore(AsyncReleasing):
         """Release a permit. Raises NotHeld if there is none, or if it was lost."""
         await self._release_next(self._permits.of_callers.get(self._caller()))
 
-    async def end_block(self, has_failed: bool) -> None:
+    async def end_block(self, has_failed: bool, block: Block | None = None) -> None:
         """Release the block's permit. If it is unknown which one that is, defer the release: a guess could take the
         permit of a block that is still open."""
         if own := self._own_permits():

@@ -81,13 +81,30 @@ def test_interrupt_of_an_inner_block_leaves_the_outer_one_its_lock(client, name,
 
 
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
-def test_thread_can_end_the_block_of_another_one_after_an_interrupt_of_its_own(client, name):
-    lock = client.lock(name, reentrant=True)
+@pytest.mark.parametrize("guard", [True, False])
+def test_thread_can_end_the_block_of_another_one_after_an_interrupt_of_its_own(client, name, guard):
+    lock = client.lock(name, reentrant=True, guard=guard)
+    lock.acquire()
     assert interrupt_exit(lock.__enter__(), 1)
+    lock.release()
     with ThreadPoolExecutor(1) as other:
         other.submit(lock.__enter__).result()
         with pytest.raises(NotHeld, match="began on one thread and ended on another"):
             lock.__exit__(None, None, None)
+    assert not lock.locked()
+
+
+@pytest.mark.parametrize("guard", [True, False])
+def test_end_of_a_block_whose_lock_was_released_leaves_the_next_holder_its_lock(client, name, guard):
+    lock = client.lock(name, reentrant=True, guard=guard)
+    with ThreadPoolExecutor(1) as other:
+        with pytest.raises(NotHeld, match="not held by this thread"), lock:  # noqa: PT012
+            lock.release()
+            other.submit(lock.__enter__).result()
+            with pytest.raises(ValueError, match="timeout"):
+                lock.acquire(timeout=-5)
+        assert lock.locked()
+        other.submit(lock.__exit__, None, None, None).result()
     assert not lock.locked()
 
 

@@ -1,6 +1,7 @@
 """A hold pays only for what happens to it, and leaves nothing for the garbage collector."""
 
 import asyncio
+import contextvars
 import gc
 import itertools
 import threading
@@ -95,6 +96,14 @@ async def test_holds_of_tasks_are_freed_without_the_garbage_collector(addresses,
             await client.queue(name).put("job")
             await (await client.queue(name).take()).ack()
         await asyncio.to_thread(wait_until, lambda: alive() == 0, "all tickets and leases are freed")
+
+
+def test_copy_of_an_inner_blocks_context_keeps_no_ticket_of_the_outer_block(client, name, alive):
+    with client.lock(name):
+        with client.lock(f"{name}-inner"):
+            context = contextvars.copy_context()
+        context.run(client.set, f"{name}-key", "")
+    wait_until(lambda: alive() == 0, "all tickets and leases are freed")
 
 
 def test_event_that_is_first_used_after_the_loss_is_set_until_the_next_acquisition(client, name):
