@@ -1,6 +1,7 @@
 """A plugin of pytest that selects tests by their tiers. long_tests.py has the markers."""
 
 from pathlib import Path
+from zlib import crc32
 
 from tests.support.long_tests import LONG
 from tests.support.shards import parse_shard
@@ -11,12 +12,6 @@ QUICK_FOLDERS = (
     "tests/simulation/",
 )
 """Here a test without a marker is quick. Elsewhere it runs before a merge, so that the quick tier stays small."""
-_WEIGHTS = {
-    "tests/hosts/test_kubernetes.py": 6,
-    "tests/hosts/test_kubernetes_rollouts.py": 5,
-    "tests/hosts/test_apply.py": 2,
-}
-"""An estimate of how many ordinary units fit into the time of one unit of these files."""
 
 
 def pytest_addoption(parser):
@@ -43,29 +38,20 @@ def pytest_collection_modifyitems(config, items):
     named = tuple(argument for argument in config.args if "::" in argument)
     chosen = [item for item, tier in _with_tiers(items) if tier in wanted or item.nodeid.startswith(named)]
     if shard := config.getoption("shard"):
-        units = _units_of_shard(chosen, shard)
-        chosen = [item for item in chosen if _shard_unit(item) in units]
+        # A hash, so that a new file moves no test to another shard: a release's shards may run at different commits.
+        chosen = [item for item in chosen if crc32(_shard_unit(item).encode()) % shard.step == shard.start]
     config.hook.pytest_deselected(items=[*{*items} - {*chosen}])
     items[:] = chosen
 
 
-def _units_of_shard(items, shard):
-    """Give each unit to the shard that has the least work so far, the longest units first."""
-    weights = {_shard_unit(item): _WEIGHTS.get(item.nodeid.partition("::")[0], 1) for item in items}
-    shards = [set() for _ in range(shard.step)]
-    for unit in sorted(weights, key=lambda unit: (-weights[unit], unit)):
-        min(shards, key=lambda units: sum(map(weights.get, units))).add(unit)
-    return shards[shard.start]
-
-
 def _shard_unit(item):
-    """Return a key for the group of tests that a shard takes as a whole.
+    """Return the name of the group of tests that a shard takes as a whole.
 
     That is usually a file, because its tests may share a cluster. A test that boots its own hosts shares nothing and
     takes minutes, so a file of such tests would make its shard much longer than the others.
     """
     has_own_hosts = item.nodeid.startswith("tests/hosts/") and "network" in item.fixturenames
-    return item.path, (item.name if has_own_hosts else "")
+    return item.nodeid if has_own_hosts else item.nodeid.partition("::")[0]
 
 
 def _with_tiers(items):
