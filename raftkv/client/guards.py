@@ -131,11 +131,15 @@ class Blocks:
         self.open: dict[Block, None] = {}
 
     def innermost(self) -> Block | None:
-        """Return the caller's innermost block. If the caller has none, return the latest one that another thread or
-        task began.
+        """Return the caller's innermost block. If the caller's context has none, return the latest one that its thread
+        began in another context, or else the latest one of any thread.
         """
         thread = threading.get_ident()
-        blocks = [each for each in _open_blocks() if each.of is self and each.thread == thread] or [*self.open]
+        blocks = (
+            [each for each in _open_blocks() if each.of is self and each.thread == thread]
+            or [each for each in self.open.copy() if each.thread == thread]
+            or [*self.open]
+        )
         return blocks[-1] if blocks else None
 
     def note_acquisition(self, ticket: HeldTicket) -> None:
@@ -209,7 +213,7 @@ class Scope:
             and of.store is store
             and block.thread == thread
             and (ticket := block.ticket) is not None
-            and (innermost := block)
+            and (innermost := block)  # always true: keeps the last block that has passed the conditions
         ]
         if not tickets:
             return None

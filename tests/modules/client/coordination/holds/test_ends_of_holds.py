@@ -7,6 +7,7 @@ import shutil
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
+from contextvars import Context
 from uuid import uuid4
 
 import pytest
@@ -81,12 +82,15 @@ def test_interrupt_of_an_inner_block_leaves_the_outer_one_its_lock(client, name,
 
 
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.parametrize("is_nested", [True, False])
 @pytest.mark.parametrize("guard", [True, False])
-def test_thread_can_end_the_block_of_another_one_after_an_interrupt_of_its_own(client, name, guard):
+def test_thread_can_end_the_block_of_another_one_after_an_interrupt_of_its_own(client, name, guard, is_nested):
     lock = client.lock(name, reentrant=True, guard=guard)
-    lock.acquire()
+    if is_nested:
+        lock.acquire()
     assert interrupt_exit(lock.__enter__(), 1)
-    lock.release()
+    if is_nested:
+        lock.release()
     with ThreadPoolExecutor(1) as other:
         other.submit(lock.__enter__).result()
         with pytest.raises(NotHeld, match="began on one thread and ended on another"):
@@ -103,6 +107,20 @@ def test_end_of_a_block_whose_lock_was_released_leaves_the_next_holder_its_lock(
             other.submit(lock.__enter__).result()
             with pytest.raises(ValueError, match="timeout"):
                 lock.acquire(timeout=-5)
+        assert lock.locked()
+        other.submit(lock.__exit__, None, None, None).result()
+    assert not lock.locked()
+
+
+@pytest.mark.parametrize("guard", [True, False])
+def test_released_block_that_ends_in_another_context_leaves_the_next_holder_its_lock(client, name, guard):
+    lock = client.lock(name, reentrant=True, guard=guard)
+    Context().run(lock.__enter__)
+    lock.release()
+    with ThreadPoolExecutor(1) as other:
+        other.submit(lock.__enter__).result()
+        with pytest.raises(NotHeld, match="not held by this thread"):
+            lock.__exit__(None, None, None)
         assert lock.locked()
         other.submit(lock.__exit__, None, None, None).result()
     assert not lock.locked()
