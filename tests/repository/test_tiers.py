@@ -1,4 +1,4 @@
-"""Which tier a test gets from its markers, and which examples Hypothesis draws."""
+"""Which tier and shard a test gets, and which examples Hypothesis draws."""
 
 import os
 import re
@@ -66,6 +66,21 @@ def output(tmp_path):
 )
 def test_selection(output, word, expected):
     assert re.findall(r"::test_(\S+)", output("--collect-only", word)) == expected.split()
+
+
+def test_new_file_moves_no_test_to_another_shard(output, tmp_path):
+    def add(name):
+        (tmp_path / f"tests/test_new_{name}.py").write_text("def test_nothing(): ...")
+
+    def first_shard():
+        return {*re.findall(r"test_new_(\w)\.py::", output("--collect-only", "--shard=1/3", "tests"))}
+
+    for name in "bcdefghijk":
+        add(name)
+    before = first_shard()
+    add("a")
+    assert before
+    assert first_shard() - {"a"} == before
 
 
 def test_hypothesis_repeats_its_examples_in_ci_unless_it_gets_another_seed(output):
