@@ -124,7 +124,7 @@ class Blocks:
     """The open `with` blocks of one lock or election, and the tickets that guard their writes."""
 
     def __init__(self, store: object) -> None:
-        """`store` identifies the client. With None, the blocks guard no write."""
+        """`store` identifies the client. It must not be None, which stands for each client that has no store yet."""
         self.store = store
         self.ticket: HeldTicket | None = None
         """The latest ticket, from its acquisition until the program releases it, even if it is lost."""

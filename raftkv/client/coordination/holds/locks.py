@@ -100,7 +100,8 @@ class AsyncLock(AsyncHolding):
         if guard is not False:
             self._blocks = Blocks(renewer.store)
         elif reentrant:
-            self._blocks = Blocks(None)  # `end_block` needs the thread that has entered a block
+            # `end_block` needs the thread that has entered a block. No client has this store, so no write is guarded.
+            self._blocks = Blocks(object())
         self._ttl = ttl
         self.is_reentrant = reentrant
         self._claim = claim

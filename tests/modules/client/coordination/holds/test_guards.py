@@ -207,6 +207,12 @@ def test_some_locks_guard_nothing(client, take_away, name, make):
         client.set(name, "written")
 
 
+def test_reentrant_lock_without_a_guard_does_not_guard_a_new_client(client, other, take_away, name):
+    with lost(client.lock(name, reentrant=True, guard=False), take_away):
+        other.set(name, "written")
+    assert client.get(name) == b"written"
+
+
 def test_only_false_switches_the_guard_off(client, take_away, name):
     with lost(client.lock(name, guard=None), take_away), pytest.raises(NotHeld):
         client.set(name, "written")
