@@ -13,7 +13,7 @@ from itertools import batched
 from typing import Any, Final
 
 from raftkv.client.coordination.queues.celery_pieces import deleting_pieces
-from raftkv.client.coordination.queues.django_records import delete_task_records
+from raftkv.client.coordination.queues.django_records import delete_task_records, possible_tasks
 from raftkv.client.coordination.queues.failure_records import delete_records
 from raftkv.client.errors import NotApplied
 from raftkv.client.keys.scan import KeyScan
@@ -75,8 +75,9 @@ async def discard_jobs(store: RemoteStore, name: bytes, ids: Sequence[bytes]) ->
 
 async def _discard_jobs(store: RemoteStore, name: bytes, ids: Sequence[bytes]) -> int:
     async def discard(ids: Sequence[bytes]) -> int:
+        tasks = await possible_tasks(store, name, ids)
         count = await delete_jobs(ids)
-        await clean_up_discarded(store, name, ids)
+        await clean_up_discarded(store, name, ids, tasks)
         return count
 
     async def delete_jobs(ids: Sequence[bytes]) -> int:
@@ -96,10 +97,10 @@ async def _discard_jobs(store: RemoteStore, name: bytes, ids: Sequence[bytes]) -
     return sum(await store.gather(map(discard, batched(own, GROUP))))
 
 
-async def clean_up_discarded(store: RemoteStore, name: bytes, ids: Sequence[bytes]) -> None:
-    """Delete the records of a few failed jobs that have been discarded. Raises no Error."""
+async def clean_up_discarded(store: RemoteStore, name: bytes, ids: Sequence[bytes], tasks: Sequence[bytes]) -> None:
+    """Delete the records of a few discarded jobs, of which `tasks` are the `possible_tasks`. Raises no Error."""
     await delete_records(store, name, ids)
-    await delete_task_records(store, name, ids)
+    await delete_task_records(store, name, tasks)
 
 
 async def _remove_pages(

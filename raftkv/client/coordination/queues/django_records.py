@@ -23,23 +23,43 @@ from raftkv.common.protocol.queue_keys import FAILED, JOBS
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 
 _TASK_ID: Final = re.compile(rb"[0-9a-f]{32}")
+_TASK_PATH: Final = re.compile(rb"[-.\w\x80-\xff]{1,1000}\.[\w\x80-\xff]{1,1000}")
+"""Matches the value of a task's job: the dotted path of its function."""
+
+
+async def possible_tasks(store: RemoteStore, queue: bytes, ids: Sequence[bytes]) -> list[bytes]:
+    """Return the sorted ids of those failed jobs that may be tasks. Call this before the jobs are deleted.
+
+    The first job shows whether the queue is Django's. The users of other queues may have no rights for records, and
+    DOCTOR would report their reads as denied.
+    """
+    if not application_prefixes(queue) or not (ids := sorted(filter(_TASK_ID.fullmatch, ids))):
+        return []
+    with suppress(Error):  # a job that can't be read must still be discarded
+        jobs = (await store.range(_first_of(queue + FAILED, ids, keys_only=False))).kvs
+        if not jobs or not _TASK_PATH.fullmatch(jobs[0].value):
+            return []
+    return ids
 
 
 async def delete_task_records(store: RemoteStore, queue: bytes, ids: Sequence[bytes]) -> None:
-    """Delete the record of each of these jobs that was an unfinished task, and is gone. Raises no Error."""
-    if not (ids := sorted(filter(_TASK_ID.fullmatch, ids))):
+    """Delete the record of each of these `possible_tasks` that was unfinished, and is gone. Raises no Error."""
+    if not ids:
         return
     for prefix in application_prefixes(queue):
         records = prefix + b"results/"
-        # Celery's queues and ids look the same. One read saves their jobs a read each.
-        any_record = RangeRequest(key=records + ids[0], range_end=records + ids[-1] + b"\0", keys_only=True, limit=1)
         name = queue.removeprefix(prefix + b"queues/")
         try:
-            if (await store.range(any_record)).kvs:
+            if (await store.range(_first_of(records, ids, keys_only=True))).kvs:  # may save a read for each job
                 await store.gather(_delete_record(store, queue, id, records + id, name) for id in ids)
         except Error as error:
             if error.code != "PERMISSION_DENIED":  # the user may have rights only for the queue
                 LOG.warning("raftkv: the records of tasks may be left behind under %s: %s", quoted(records), error)
+
+
+def _first_of(prefix: bytes, ids: Sequence[bytes], keys_only: bool) -> RangeRequest:
+    """Return a request for the first key with the prefix in the range that the sorted ids span."""
+    return RangeRequest(key=prefix + ids[0], range_end=prefix + ids[-1] + b"\0", keys_only=keys_only, limit=1)
 
 
 async def _delete_record(store: RemoteStore, queue: bytes, id: bytes, key: bytes, name: bytes) -> None:

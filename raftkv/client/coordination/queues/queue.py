@@ -15,6 +15,7 @@ from raftkv.client.coordination.holds.leases import LeaseRenewer
 from raftkv.client.coordination.queues.cancellation import cancel_all, cancel_job, clean_up_discarded, discard_failed
 from raftkv.client.coordination.queues.celery_pieces import delete_pieces, deleting_pieces, large_messages
 from raftkv.client.coordination.queues.consumers import AsyncConsumer, Consumer
+from raftkv.client.coordination.queues.django_records import possible_tasks
 from raftkv.client.coordination.queues.failure_records import JobFailure, delete_records, read_record
 from raftkv.client.coordination.queues.forced_cancellation import set_aside
 from raftkv.client.coordination.queues.job_status import JobStatus, read_job
@@ -306,8 +307,9 @@ class _AsyncFailedJobs[V](AsyncView[V]):
         store = self._store
         ids = [_id_bytes(key)]
         async with deleting_pieces(store, self._name, FAILED, ids):
+            tasks = await possible_tasks(store, self._name, ids)
             if existed := await super().delete(key):
-                await clean_up_discarded(store, self._name, ids)
+                await clean_up_discarded(store, self._name, ids, tasks)
         return existed
 
     async def pop(self, key: str, *default: Any, **options: Any) -> Any:
@@ -331,10 +333,12 @@ class _FailedJobs[V](View[V]):
     def __delitem__(self, key: str) -> None:
         store = self._portal.store
         name = self._name
-        large = self._portal.call(large_messages(store, name, FAILED, [_id_bytes(key)]))
+        ids = [_id_bytes(key)]
+        large = self._portal.call(large_messages(store, name, FAILED, ids))
+        tasks = self._portal.call(possible_tasks(store, name, ids))
         super().__delitem__(key)
         with suppress(Error):  # the client is closed
-            self._portal.call(clean_up_discarded(store, name, [_id_bytes(key)]))
+            self._portal.call(clean_up_discarded(store, name, ids, tasks))
         if large:
             self._portal.call(delete_pieces(store, name, large))
 
