@@ -34,6 +34,7 @@ from raftkv import AsyncClient, Error, OutcomeUnknown
 from raftkv.contrib.django import Cache, sessions
 from raftkv.testing import RaftCluster
 from raftkv.tools.doctor.diagnosis import diagnose
+from raftkv.tools.shell.main import main
 from tests.modules.client.timeouts import times_out
 from tests.modules.contrib.conftest import replace_cluster
 from tests.modules.contrib.programs.django_site import INSTALLED_APPS, tasks_setting
@@ -41,6 +42,7 @@ from tests.modules.contrib.programs.gates import Gate
 from tests.support.application import application
 from tests.support.long_tests import slow_test
 from tests.support.processes import free_addresses, wait_until
+from tests.support.programs import run_main
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -574,6 +576,16 @@ def test_worker_logs_that_it_drops_a_job_without_a_record(jobs, client, prefix, 
     result.task.get_backend().work("default", stop := threading.Event(), stop.set)
     assert f"task {result.id} is dropped" in caplog.text
     assert client.keys(prefix) == []
+
+
+def test_task_runs_after_an_undo_of_its_deletion(jobs, client, nodes, prefix):
+    result = jobs.repeat.enqueue("a", 2)
+    revision = client.range(prefix=prefix).revision
+    client.delete_prefix(prefix)
+    lines = run_main(main, *nodes.addresses, "EXPORT", prefix, "--revision", revision, "--jobs").out
+    run_main(main, *nodes.addresses, "IMPORT", "--missing", stdin=lines)
+    result.task.get_backend().work("default", stop := threading.Event(), stop.set)
+    assert finished(result).return_value == "aa"
 
 
 async def discard_with_asyncio(url, name, id):
