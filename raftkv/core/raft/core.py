@@ -638,6 +638,9 @@ class Raft(Member):
             reason = f"no majority has responded for {self.election_timeout:.3g} s (CheckQuorum)"
             if not self.is_serving:  # the first replies may still be on their way
                 self.back_off()
+            # An overdue heartbeat shows that this leader itself was paused. Record that delay now, since a follower
+            # ignores the late replies. Otherwise it may be elected again, and step down after each such pause.
+            self.timeout.observe(leader.heartbeat_due, self.now)
             self.become_follower(self.current_term, reason)
             return
         if leader.durability:

@@ -30,6 +30,10 @@ TIMEOUTS = (
                 *(_ELECTIONS, "_become_leader", "member.now - candidate.began_at", "0.0"),
             ),
             (
+                "a leader that steps down after its own pause keeps its timeout",
+                *(_CORE, "Raft._tick_leader", "self.timeout.observe(leader.heartbeat_due, self.now)", "pass"),
+            ),
+            (
                 "a voter does not allow for the candidate's distance",
                 *(_ELECTIONS, "handle_request_vote", " + member.allowance_for(request.sender)", ""),
             ),

@@ -67,6 +67,25 @@ def test_leader_that_hears_no_first_reply_lengthens_its_timeout():
     assert (lone.role, lone.raft.election_timeout) == ("follower", 2 * TIMEOUT)
 
 
+def test_leader_that_steps_down_after_its_own_pauses_learns_to_outlast_them():
+    lone = LoneMember()
+    roles = []
+    for _ in range(3):
+        lone.serve()
+        lone.oversleep(1.5 * TIMEOUT)
+        lone.tick()
+        roles.append(lone.role)
+    assert roles == ["follower", "follower", "leader"]
+
+
+def test_leader_that_is_cut_off_again_and_again_keeps_its_timeout():
+    lone = LoneMember()
+    for _ in range(3):
+        lone.serve()
+        lone.wait(TIMEOUT + HEARTBEAT)
+        assert (lone.role, lone.raft.election_timeout) == ("follower", TIMEOUT)
+
+
 def test_winner_allows_its_first_round_twice_the_time_of_its_election():
     lone = LoneMember()
     lone.stand()
