@@ -638,8 +638,8 @@ class Raft(Member):
             reason = f"no majority has responded for {self.election_timeout:.3g} s (CheckQuorum)"
             if not self.is_serving:  # the first replies may still be on their way
                 self.back_off()
-            # An overdue heartbeat shows that this leader itself was paused. Record that delay now, since a follower
-            # ignores the late replies. Otherwise it may be elected again, and step down after each such pause.
+            # An overdue heartbeat shows that this leader itself was delayed. Record that now: once it has stepped down,
+            # it ignores the late replies. Otherwise it may be elected again, and step down after each such delay.
             self.timeout.observe(leader.heartbeat_due, self.now)
             self.become_follower(self.current_term, reason)
             return
