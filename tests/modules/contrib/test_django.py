@@ -610,6 +610,18 @@ def test_discarding_a_task_that_was_set_aside_deletes_its_record(jobs, client, u
     assert client.keys(f"{prefix}results/") == [f"{prefix}results/{waiting.id}".encode()]
 
 
+@pytest.mark.parametrize("is_job_gone", [False, True], ids=["lambda", "repeated"])
+def test_discard_deletes_the_record_of_a_lambda_and_of_a_job_that_is_gone(jobs, client, nodes, prefix, is_job_gone):
+    id, name = jobs.repeat.enqueue("a", 2).id, f"{prefix}queues/default"
+    queue = client.queue(name, "text")
+    queue.take().ack()
+    if not is_job_gone:
+        queue.put("app.tasks.<lambda>", id=id)
+        queue.take().fail("unknown")
+    run_main(main, *nodes.addresses, "DISCARD", name, id)
+    assert client.keys(f"{prefix}results/") == []
+
+
 @pytest.mark.parametrize("case", ["put again", "finished", "other data", "other JSON", "other queue"])
 def test_discarding_keeps_what_is_not_the_record_of_an_abandoned_task(jobs, client, prefix, case):
     id, queue = jobs.repeat.enqueue("a", 2).id, client.queue(f"{prefix}queues/default", "text")

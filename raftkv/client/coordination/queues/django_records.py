@@ -23,8 +23,8 @@ from raftkv.common.protocol.queue_keys import FAILED, JOBS
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 
 _TASK_ID: Final = re.compile(rb"[0-9a-f]{32}")
-_TASK_PATH: Final = re.compile(rb"[-.\w\x80-\xff]{1,1000}\.[\w\x80-\xff]{1,1000}")
-"""Matches the value of a task's job: the dotted path of its function."""
+_TASK_PATH: Final = re.compile(rb"[-.\w\x80-\xff]{1,1000}\.[<>\w\x80-\xff]{1,1000}")
+"""Matches the value of a task's job: the dotted path of its function, which may end in `<lambda>`."""
 
 
 async def possible_tasks(store: RemoteStore, queue: bytes, ids: Sequence[bytes]) -> list[bytes]:
@@ -37,7 +37,7 @@ async def possible_tasks(store: RemoteStore, queue: bytes, ids: Sequence[bytes])
         return []
     with suppress(Error):  # a job that can't be read must still be discarded
         jobs = (await store.range(_first_of(queue + FAILED, ids, keys_only=False))).kvs
-        if not jobs or not _TASK_PATH.fullmatch(jobs[0].value):
+        if jobs and not _TASK_PATH.fullmatch(jobs[0].value):  # without a job, a repeated DISCARD has to clean up
             return []
     return ids
 
