@@ -9,8 +9,10 @@ import grpc
 import pytest
 
 from raftkv import Client
+from raftkv.common.protocol.relay import HEADER
 from raftkv.tools.doctor.diagnosis import diagnose
 from raftkv.wire import raft_pb2 as wire
+from raftkv.wire.raft_pb2_grpc import RaftNodeStub
 from raftkv.wire.standard.health_pb2 import HealthCheckResponse
 from tests.support.etcd_calls import Calls, Watching
 from tests.support.hung_disks import hung_disk, node_with_hanging_disk, slow_disk
@@ -23,6 +25,7 @@ FAST_SYNC_S = 0.0
 SLOW_SYNC_S = 0.01
 """The timer syncs."""
 _WITHOUT_REAL_SYNCS = "import os; os.fsync = os.fdatasync = lambda descriptor: None"
+_NEVER_HUNG = "from raftkv.server.node.monitors import disk_monitor; disk_monitor.STALL_S = 3600; "
 
 
 @pytest.fixture
@@ -31,10 +34,10 @@ def stack(make_cluster):
         yield stack
 
 
-def start(make_cluster, sync_s, **options):
+def start(make_cluster, sync_s, preamble="", **options):
     cluster = make_cluster(is_forked=False, **options)
     cluster.program = node_with_hanging_disk(sync_s=sync_s)
-    cluster.program[1] = _WITHOUT_REAL_SYNCS + cluster.program[1]
+    cluster.program[1] = preamble + _WITHOUT_REAL_SYNCS + cluster.program[1]
     cluster.start()
     client = cluster.client(timeout=60)
     for _ in range(30):  # the leader measures its disk
@@ -108,6 +111,18 @@ def test_hung_member_says_so_and_recovers(make_cluster, stack, role, sync_s, tra
     assert plain_watch.events(1)[0][2] == b"new"
     assert calls.KV.Range(key=b"count").kvs[0].value == b"1"
     assert not calls.KV.Range(key=b"refused").kvs
+    assert not unexpected_in(node.log)
+
+
+def test_deposed_leader_relays_new_calls_to_its_successor(make_cluster, stack):
+    cluster, client = start(make_cluster, SLOW_SYNC_S, _NEVER_HUNG)
+    node = cluster.leader_first()[0]
+    stub = RaftNodeStub(stack.enter_context(Calls(node.address)).channel)
+    with hung_disk(node):
+        assert client.incr("count") == 1
+        wait_until(lambda: stub.Status(wire.StatusRequest(), 30).disk.is_deposed, "the leader learns of its successor")
+        assert stub.ServeClient(wire.ServeClientRequest(request="SET key new"), 30, [(HEADER, "1")]).success
+        assert client.get("key") == b"new"
     assert not unexpected_in(node.log)
 
 

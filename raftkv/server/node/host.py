@@ -53,6 +53,7 @@ class MemberHost:
         will need its share of the disk again."""
         self.now: Callable[[], float] = clock.now
         self.status = disk.status
+        self.latest_leader_id = disk.latest_leader_id
         self.submit = lock.submit
         self.submit_together = lock.submit_together
         self.delegate = lock.delegate

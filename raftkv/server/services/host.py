@@ -128,6 +128,9 @@ class Host(Protocol):
 
     def status(self) -> ReplicaStatus: ...
 
+    def latest_leader_id(self) -> int:
+        """The leader in `status`, or its successor if this member was deposed while it waits for its disk."""
+
     def database_bytes(self) -> int:
         """What etcd's API and metrics report as the size of the database (DB_SIZE_WITH_HISTORY)."""
 

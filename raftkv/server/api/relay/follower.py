@@ -69,7 +69,7 @@ class Relays:
     def tick(self) -> None:
         """End the relays to a former leader, which would not end them if it is paused or partitioned, and those that
         exceed the file descriptors. Called several times a second."""
-        leader = self._server.host.status().leader_id
+        leader = self._server.host.latest_leader_id()
         capacity = self._listener.free_connections
         now = time.monotonic()
         for position, relay in enumerate([*self._open]):
@@ -90,7 +90,7 @@ class Relays:
         is_asked = _HEADER in request.fields and isinstance(request, RequestHeaders) and request.is_grpc
         if not is_asked or call.is_member or claims_membership(request):
             return serve_here(call)
-        leader = host.status().leader_id
+        leader = host.latest_leader_id()
         addresses = host.membership.all_addresses_of(leader)
         if leader == host.member_id or not addresses:
             return serve_here(call)

@@ -5,8 +5,9 @@ without it. Only then do its clients have a better member to go to, so a stall a
 node is therefore never hung. Neither are members whose disks are all slow: a peer's progress counts only once the
 blocked sync has taken ten times as long as that peer's latest one.
 
-A leader asks its peers sooner, and tells its clients if it has been deposed. Behind a load balancer, they would
-otherwise keep finding it, and at `STALL_S` they have little time left to renew their locks.
+A leader asks its peers sooner. If it has been deposed, it tells its clients, and relays their new connections to its
+successor. Behind a load balancer, they would otherwise keep finding it, and at `STALL_S` they have little time left to
+renew their locks.
 
 The writing thread holds the replica's lock, so nothing here takes that lock, or changes the term, the vote or the log.
 """
@@ -41,7 +42,8 @@ class _Write:
     """As in `LogStorage.current_write`."""
     seconds: float = 0.0
     poll_at: float = 0.0
-    is_deposed: bool = False
+    successor_id: int = 0
+    """The leader that has deposed this member during the write; 0 if none is known."""
 
 
 class DiskMonitor:
@@ -80,8 +82,13 @@ class DiskMonitor:
             sync_ms=max(write_ms, math.ceil(1000 * self._storage.sync_times.latest_s)),
             stalled_ms=write_ms if self.is_stalled else 0,
             is_hung=self.is_hung,
-            is_deposed=self._write.is_deposed,
+            is_deposed=bool(self._write.successor_id),
         )
+
+    def latest_leader_id(self) -> int:
+        """Return the successor of a deposed leader that is not hung yet, and otherwise the leader in `status`."""
+        leader_id = self.status().leader_id
+        return leader_id and (self._write.successor_id or leader_id)
 
     def tick(self, now: float) -> None:
         """Measure the current write. Called several times a second."""
@@ -109,7 +116,7 @@ class DiskMonitor:
     def _compare_with_peers(self, now: float) -> None:
         is_leader = self._replica_status().role == "leader"
         if (is_leader or self.is_stalled) and (peer := self._advanced_peer(now)):
-            self._write.is_deposed = is_leader
+            self._write.successor_id = peer.leader_id if is_leader else 0
             if self.is_stalled:
                 self.is_hung = True
                 log.warning(

@@ -70,6 +70,17 @@ def test_leader_reports_that_it_is_deposed_long_before_it_is_hung(member, caplog
     assert not member.disk.describe().is_deposed
 
 
+def test_deposed_leader_names_its_successor_until_it_is_hung(member):
+    assert member.disk.latest_leader_id() == 1
+    member.run(2)
+    assert member.disk.latest_leader_id() == 2
+    member.peer.update(term=5, leader_id=3)
+    member.run(2)
+    assert member.disk.latest_leader_id() == 3
+    member.run(2)
+    assert member.disk.latest_leader_id() == 0
+
+
 @pytest.mark.parametrize(
     "peer", [{"cluster_id": b"other"}, {"leader_id": 0}, {"leader_id": 1}, {"term": 2}, {"commit_index": 9}], ids=str
 )
