@@ -35,6 +35,7 @@ _OF_DISK_MONITOR = {
     "a long apply is a stall": ("tick", "elif number:", "else:"),
     "a member stays hung when its disk returns": ("_end_stall", "self.is_hung = ", ""),
     "a hung member names a leader": ("status", " leader_id=0,", ""),
+    "a deposed leader relays to no successor": ("latest_leader_id", "self._write.successor_id or ", ""),
     "a member is hung although nothing is committed": ("_shows_progress", "> own_index", ">= own_index"),
     "a follower is hung by its own acknowledgement": ("_shows_progress", "peer.term == own.term", "False"),
     "the last of several slow members is hung": ("_shows_progress", "_SLOWER_THAN_PEER", "0"),
@@ -47,6 +48,12 @@ FAILOVER = [
         for name, (method, old, new) in _OF_DISK_MONITOR.items()
     ),
     _mutant("a deposed leader's ping is ignored", "Supervisor.receive", "reply.status.disk.is_deposed", "False"),
+    _mutant(
+        "a deposed leader is not suspected",
+        "Supervisor.receive",
+        "self._search.suspect(connection.leader)  #",
+        "pass  #",
+    ),
     _mutant("a deposed leader wins a race", "_leads", " and not reply.disk.is_deposed", ""),
     _mutant("a sync follows a stall at once", "Intake.blocks", "self.paused_until or ", "", _PAUSE),
     _mutant("a leader's own entries starve held writes", "Intake._may_end_pause", " or syncs_anyway", "", _PAUSE),

@@ -90,6 +90,19 @@ def test_client_behind_a_proxy_leaves_a_deposed_leader_at_once_and_does_not_retu
         assert process.failures == []
 
 
+def test_client_that_leaves_a_deposed_leader_waits_for_a_slow_handshake():
+    with simulated_process("grpc-proxy") as process:
+        client = connected(process, status=1, calls=1)
+        process.run(4)
+        assert writes_within(process, client, 1)
+        began = process.world.now
+        route(process, calls=[2])
+        process.members[1].hang_disk()
+        process.after(DEPOSED_AFTER_S, setattr, process.network, "round_trip_s", 0.5)
+        assert writes_within(process, client, RENEWAL_S)
+        assert len(opened(process, CALLS, began)) == 1
+
+
 def test_new_client_that_finds_the_leader_but_connects_to_the_former_one_leaves_it(process):
     hang_leader(process)
     route(process, status=[2], calls=[1, 2])
