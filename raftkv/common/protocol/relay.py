@@ -3,7 +3,7 @@
 from typing import Final
 
 HEADER: Final = "raftkv-relay"
-"""With this header, a follower relays the call to the leader. The leader ignores it."""
+"""With this header, a follower relays the call to the leader. The leader ignores it, unless it has been deposed."""
 ENDED: Final = "the relay to member"
 """The beginning of a follower's error if its own connection to the leader has failed."""
 PING: Final = "Ping"

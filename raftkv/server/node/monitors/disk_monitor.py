@@ -5,9 +5,10 @@ without it. Only then do its clients have a better member to go to, so a stall a
 node is therefore never hung. Neither are members whose disks are all slow: a peer's progress counts only once the
 blocked sync has taken ten times as long as that peer's latest one.
 
-A leader asks its peers sooner. If it has been deposed, it tells its clients, and relays their new connections to its
-successor. Behind a load balancer, they would otherwise keep finding it, and at `STALL_S` they have little time left to
-renew their locks.
+A leader asks its peers sooner. If it has been deposed, it tells its clients, and until it is hung it relays their new
+connections to its successor. Behind a load balancer, they would otherwise keep finding it, and at `STALL_S` they have
+little time left to renew their locks. This needs the thread that reads their connections, which on a fast disk is
+usually the one that waits for the sync. The member is then silent until `STALL_S`, and its clients race past it.
 
 The writing thread holds the replica's lock, so nothing here takes that lock, or changes the term, the vote or the log.
 """
@@ -86,9 +87,10 @@ class DiskMonitor:
         )
 
     def latest_leader_id(self) -> int:
-        """Return the successor of a deposed leader that is not hung yet, and otherwise the leader in `status`."""
-        leader_id = self.status().leader_id
-        return leader_id and (self._write.successor_id or leader_id)
+        """Return the leader in `status`, or its successor if this member was deposed. A hung member returns 0."""
+        if self.is_hung:
+            return 0
+        return self._write.successor_id or self._replica_status().leader_id
 
     def tick(self, now: float) -> None:
         """Measure the current write. Called several times a second."""
