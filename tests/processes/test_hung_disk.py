@@ -25,7 +25,7 @@ FAST_SYNC_S = 0.0
 SLOW_SYNC_S = 0.01
 """The timer syncs."""
 _WITHOUT_REAL_SYNCS = "import os; os.fsync = os.fdatasync = lambda descriptor: None"
-_NEVER_HUNG = "from raftkv.server.node.monitors import disk_monitor; disk_monitor.STALL_S = 3600; "
+_NEVER_HUNG = "from raftkv.server.node.monitors import disk_monitor; disk_monitor.STALL_S = 3600"
 
 
 @pytest.fixture
@@ -34,10 +34,10 @@ def stack(make_cluster):
         yield stack
 
 
-def start(make_cluster, sync_s, preamble="", **options):
+def start(make_cluster, sync_s, prelude="", **options):
     cluster = make_cluster(is_forked=False, **options)
-    cluster.program = node_with_hanging_disk(sync_s=sync_s)
-    cluster.program[1] = preamble + _WITHOUT_REAL_SYNCS + cluster.program[1]
+    cluster.program = node_with_hanging_disk(sync_s=sync_s, prelude=prelude)
+    cluster.program[1] = _WITHOUT_REAL_SYNCS + cluster.program[1]
     cluster.start()
     client = cluster.client(timeout=60)
     for _ in range(30):  # the leader measures its disk

@@ -33,16 +33,18 @@ def hanging(sync, flag=os.path.abspath(f"disk-hangs-{{os.getpid()}}")):
 os.fsync = hanging(os.fsync)
 os.fdatasync = hanging(os.fdatasync)
 sys.path[0] = os.path.dirname({script!r})
+{prelude}
 runpy.run_path({script!r}, run_name="__main__")
 """
 
 
-def node_with_hanging_disk(script=ROOT / "raft_node.py", sync_s=0.003, only=""):
+def node_with_hanging_disk(script=ROOT / "raft_node.py", sync_s=0.003, only="", prelude=""):
     """Return Python's arguments for a node that `hung_disk` can stop. `script` may be that of an earlier release.
 
     Each sync takes at least `sync_s`. The default is the time of a network disk, so that a leader applies and responds
-    before it syncs. With `only`, this applies just to the files with that text in their paths, which needs Linux."""
-    return ["-c", _SOURCE.format(script=str(script), sync_s=sync_s, only=only)]
+    before it syncs. With `only`, this applies just to the files with that text in their paths, which needs Linux.
+    The code in `prelude` runs before the node starts, and may import raftkv."""
+    return ["-c", _SOURCE.format(script=str(script), sync_s=sync_s, only=only, prelude=prelude)]
 
 
 def hung_disk(node):
