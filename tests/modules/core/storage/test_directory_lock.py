@@ -2,15 +2,15 @@
 
 import errno
 import shutil
-import sys
 
 import pytest
 
 from raftkv.core.storage.directory_lock import LOCK, DirectoryLock
 from raftkv.core.storage.disk import OS_DISK
 from raftkv.core.storage.interface import StorageError
+from tests.support.platforms import IS_WINDOWS
 
-pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="Windows does not delete an open file")
+pytestmark = pytest.mark.skipif(IS_WINDOWS, reason="Windows does not delete an open file")
 
 
 @pytest.fixture
